@@ -25,7 +25,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use kctl_node_agent::servers::keeper;
+use kctl_kong::servers::keeper;
 
 fn main() -> ExitCode {
     let mut args: Vec<_> = std::env::args_os().collect();

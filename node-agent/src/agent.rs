@@ -27,6 +27,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::action::Action;
+use kctl_agent_core::gateway::{Gateway, KongObservation};
+use kctl_agent_core::reconcile::{AgentPolicy, NodeObservation, reconcile};
+use kctl_agent_core::repairs::Repairs;
+use kctl_agent_core::status;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
@@ -40,17 +46,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::action::Action;
 use crate::artifact_source::ArtifactSource;
 use crate::boot_gate::fallback;
-use crate::gateway::{Gateway, KongObservation};
 use crate::ledger::Ledger;
 use crate::packages::{LinkTargets, Packages};
-use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
-use crate::repairs::Repairs;
-use crate::status;
 use crate::traffic::Monitor;
-use crate::wanted::WantedPlugins;
 pub use drain::Balancer;
 use proof_cache::ProofCache;
 

@@ -22,7 +22,6 @@
 pub mod fallback;
 mod files;
 mod obstacle;
-pub mod plan;
 mod spec_lookup;
 pub(crate) mod unregistered;
 
@@ -33,6 +32,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use kctl_agent_core::boot_plan;
+use kctl_agent_core::gateway::{KongObservation, Runtime as _};
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::environment::Variables;
+use kctl_kong::process::{stale_sockets, start_environment};
+use kctl_kong_adapter::{Kong, Limits, LoadVerdict};
 use kctl_net::daemon::Daemon;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -40,14 +46,8 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 
 use crate::config::{Config, parse_duration};
-use crate::gateway::environment::Variables;
-use crate::gateway::kong::{Kong, Limits, LoadVerdict};
-use crate::gateway::process::{stale_sockets, start_environment};
-use crate::gateway::{KongObservation, Runtime as _};
 use crate::ledger::Ledger;
-use crate::ledger_state::LedgerState;
 use crate::packages::{LinkTargets, Packages};
-use crate::wanted::WantedPlugins;
 use fallback::Fallback;
 use files::Files;
 pub use obstacle::Obstacle;
@@ -367,7 +367,7 @@ async fn install_plugins(
     };
     // Record what kong.conf lists now, so that the agent expects these plugins after Kong's start.
     ledger.update("ledger.arranged", |record| match &spec {
-        Some(spec) => plan::record_arranged(record, spec, &wanted, config.ephemeral),
+        Some(spec) => boot_plan::record_arranged(record, spec, &wanted, config.ephemeral),
         None => record.proven = wanted.clone(),
     });
 
@@ -411,11 +411,11 @@ fn choose_plugins(
         (None, None) => Vec::new(),
     };
     let plan = match (spec, options.next_step) {
-        (Some(spec), NextStep::Exits) => plan::plan(spec, record, &conf_plugins),
-        (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
+        (Some(spec), NextStep::Exits) => boot_plan::plan(spec, record, &conf_plugins),
+        (Some(spec), NextStep::StartsKong) => boot_plan::for_container(spec, record),
         (None, _) => {
             let releases = options.fallback.as_ref().map(|fallback| &fallback.releases);
-            plan::without_spec(record, releases, options.best_effort)
+            boot_plan::without_spec(record, releases, options.best_effort)
         }
     };
     for note in &plan.notes {
@@ -557,7 +557,7 @@ fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
 
     let kong = Kong::without_cleanup(config.kong()?, Limits::default());
     let (names, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
-    let plan = plan::plan(&spec, &record, &names);
+    let plan = boot_plan::plan(&spec, &record, &names);
     let packages = Packages::read_only(&config.lua_dir);
 
     for (plugin, release) in &plan.wanted.listed {

@@ -5,6 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_agent_core::gateway::Preflight;
+use kctl_agent_core::reconcile::AgentPolicy;
+use kctl_kong::admin_api::Credentials;
+use kctl_kong::config::{Apply, KongConfig};
+use kctl_kong::environment::Variables;
+use kctl_kong::installation::locate;
 use kctl_net::endpoint;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -13,13 +19,7 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
-use crate::gateway::Preflight;
-use crate::gateway::admin_api::Credentials;
-use crate::gateway::config::{Apply, KongConfig};
-use crate::gateway::environment::Variables;
-use crate::gateway::installation::locate;
 use crate::hooks::Hooks;
-use crate::reconcile::AgentPolicy;
 use crate::relocation;
 
 /// The default of [`KongSection::reload_interval_ms`].

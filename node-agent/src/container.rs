@@ -35,6 +35,10 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use clap::{Arg, ArgAction, value_parser};
+use kctl_kong::config::KongConfig;
+use kctl_kong::environment::Variables;
+use kctl_kong::process::supervised::Stream;
+use kctl_kong::process::{self, ProcessTree};
 use kctl_net::daemon::Daemon;
 use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::Code;
@@ -43,10 +47,6 @@ use rustix::process::Signal;
 
 use crate::boot_gate::{self, BootGateOptions, BootOutcome, NextStep};
 use crate::config::{Config, parse_duration};
-use crate::gateway::config::KongConfig;
-use crate::gateway::environment::Variables;
-use crate::gateway::process::supervised::Stream;
-use crate::gateway::process::{self, ProcessTree};
 use crate::goodbye::{self, Ending};
 use agent::AgentProcess;
 use directory::Directory;

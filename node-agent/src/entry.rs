@@ -13,7 +13,10 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use ::kctl_kong_adapter;
 use clap::Command;
+use kctl_agent_core::gateway::{Gateway, KongObservation};
+use kctl_host::directory_lock::DirectoryLock;
 use kctl_net::daemon::Daemon;
 use kctl_net::network::{Network, Tcp, dialer};
 use kctl_shared::fault::Fault;
@@ -24,10 +27,8 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, Balancer};
 use crate::certificates::Certificates;
 use crate::config::Config;
-use crate::directory_lock::DirectoryLock;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
-use crate::gateway::{Gateway, KongObservation, kong};
 use crate::goodbye::{self, Ending};
 use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
@@ -99,7 +100,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
     );
     // A Kong that was never started has no prefix, so there is nothing to lock.
     let _prefix_lock = DirectoryLock::acquire(&[&kong.prefix])?;
-    let gateway = Arc::new(kong::Kong::new(kong));
+    let gateway = Arc::new(kctl_kong_adapter::Kong::new(kong));
 
     let upgrade_watcher = tokio::spawn({
         let gateway = gateway.clone();

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use kctl_agent_core::gateway::Runtime;
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -12,9 +13,7 @@ use kctl_shared::spec::KongState;
 
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
-use crate::gateway::Runtime;
-use crate::leader;
-use crate::leader::connect;
+use crate::leader::{self, connect};
 use crate::ledger::Ledger;
 
 /// A container has only seconds to end.

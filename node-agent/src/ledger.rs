@@ -9,6 +9,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_host::{durable, guarded};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -18,8 +20,6 @@ use kctl_shared::nonce;
 use kctl_shared::spec::{NodeSpec, ReleaseRef};
 
 use crate::config::Config;
-use crate::ledger_state::LedgerState;
-use crate::{durable, guarded};
 
 /// How many numbers for link directories are reserved with one write.
 const LINK_DIR_NUMBERS_PER_WRITE: u64 = 12;

@@ -6,10 +6,9 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_host::durable;
 use kctl_net::network::Dialer;
 use parking_lot::Mutex;
-
-use crate::durable;
 
 const FILE: &str = "members";
 

@@ -21,13 +21,11 @@
 //! covers all of them, and they come before any other copy on the path.
 
 mod discovered;
-pub(crate) mod disk;
 mod integrity;
 mod link_dir;
 mod luarocks;
 mod path_method;
 mod remove;
-pub mod slot;
 mod stage;
 mod tree;
 mod work_dir;
@@ -37,6 +35,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::disk::{io_failure, make_dirs};
+use kctl_kong::slot::{self, Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -48,12 +49,9 @@ use tempfile::TempDir;
 
 use crate::config::Config;
 use crate::relocation;
-use crate::wanted::WantedPlugins;
 pub(crate) use discovered::build_go_artifact;
-use disk::{io_failure, make_dirs};
 pub use link_dir::LinkTargets;
 use luarocks::Luarocks;
-use slot::{Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use tree::RockTree;
 
 /// The plugin files of a node. Clones share their caches.

@@ -4,17 +4,16 @@
 //! The agent copies the releases once into a directory of its own, and never writes to the former
 //! one. Kong goes on loading from there until the next change.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_host::durable::{make_directories, rename, sync_directory};
+use kctl_host::guarded::{self, Place, find_exposure};
 use kctl_net::tls::write_private;
 use kctl_shared::method::Method;
 
 use crate::config::{Config, default_lua_dir, default_state_dir};
-use crate::durable::{make_directories, rename, sync_directory};
-use crate::guarded::{self, Place, find_exposure};
 
 /// A file in the new directory with the path of the former one. It is written last.
 const COPIED_FROM: &str = "copied-from";

@@ -14,6 +14,7 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::ledger_state::LedgerState;
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -34,7 +35,6 @@ use crate::config::Config;
 use crate::entities::configs;
 use crate::entities::references::References;
 use crate::leader::{self, CurrentMember, TIMEOUTS};
-use crate::ledger_state::LedgerState;
 use crate::members::Members;
 use crate::packages::Packages;
 use crate::traffic::Monitor;
@@ -85,8 +85,7 @@ impl Identity {
             nonce: record.nonce.clone(),
             boot: record.boot,
             forget_after: config.ephemeral.then_some(config.forget_after),
-            is_supervised: config.is_supervised
-                || crate::gateway::process::supervised::is_supervised(),
+            is_supervised: config.is_supervised || kctl_kong::process::supervised::is_supervised(),
         }
     }
 

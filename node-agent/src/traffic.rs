@@ -25,18 +25,15 @@
 //!
 //! A `Changed` node that has served thousands of requests samples its logs like a `Compared` one.
 //!
-//! This file does the I/O. The submodules are pure.
-
-mod activity;
-mod recorder;
-mod routes;
-mod tally;
-mod workers;
+//! This file does the I/O. The recorder is pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
+use kctl_agent_core::gateway::{Pace, Traffic, TrafficSample};
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_agent_core::traffic::recorder::Recorder;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
@@ -46,10 +43,6 @@ use kctl_shared::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::gateway::{Pace, Traffic, TrafficSample};
-use crate::reconcile::NodeObservation;
-use recorder::Recorder;
 
 /// How long to wait for answered probes to appear in Kong's access log. Those of a route without a
 /// log never do.

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_node_agent::packages::{LinkTargets, Packages};
-use kctl_node_agent::wanted::WantedPlugins;
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;

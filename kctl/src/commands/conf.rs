@@ -9,7 +9,7 @@ use std::path::Path;
 use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_node_agent::gateway::conf::file::ConfFile;
+use kctl_kong::conf::file::ConfFile;
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;

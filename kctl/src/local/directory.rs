@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_host::directory_lock::{LOCK_FILE, LockFile};
+use kctl_host::durable::{make_directories, sorted_entries};
+use kctl_host::guarded::{self, find_exposure};
+use kctl_kong::conf::file::ConfFile;
 use kctl_net::tls::write_private;
-use kctl_node_agent::directory_lock::{LOCK_FILE, LockFile};
-use kctl_node_agent::durable::{make_directories, sorted_entries};
-use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::guarded::{self, find_exposure};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 

@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_doctor::discovery::{self, Installation};
+use kctl_host::directory_lock::DirectoryLock;
+use kctl_kong::process::{self, ProcessTree};
 use kctl_node_agent::config::{Config, KongSection};
-use kctl_node_agent::directory_lock::DirectoryLock;
-use kctl_node_agent::gateway::process::{self, ProcessTree};
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use kctl_node_agent::gateway::kong::Kong;
+use kctl_kong_adapter::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};

@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use kctl_agent_core::gateway::{Crash, UncaughtError};
 use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_node_agent::gateway::admin_api::{Readiness, Root};
-use kctl_node_agent::gateway::logs::access_log::{ChosenLog, NoLog};
-use kctl_node_agent::gateway::process::plugin_servers::Outage;
-use kctl_node_agent::gateway::{Crash, UncaughtError, environment};
+use kctl_kong::admin_api::{Readiness, Root};
+use kctl_kong::environment;
+use kctl_kong::logs::access_log::{ChosenLog, NoLog};
+use kctl_kong::process::plugin_servers::Outage;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 

@@ -22,18 +22,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_node_agent::durable::{self, sorted_entries};
-use kctl_node_agent::gateway::admin_api::AdminApi;
-use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::gateway::conf::kong_env::{self, KongEnv};
-use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::process::{self, ProcessTree, start_environment, working_directory};
+use kctl_host::durable::{self, sorted_entries};
+use kctl_kong::admin_api::AdminApi;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::installation::locate;
+use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::facts::{Api, Conf, Facts, PreparedConf, Processes, StalePidFile, State};
 use super::{lines, log};
-
 use location::Settings;
 pub use location::{KongLocation, Surroundings};
 use plugins::{READ, WRITE};

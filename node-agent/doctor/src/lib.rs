@@ -206,7 +206,7 @@ impl Finding {
     /// a detail.
     #[must_use]
     pub fn because(self, failure: &Failure) -> Self {
-        match kctl_node_agent::gateway::logs::kong_messages::find_quotation(&failure.message) {
+        match kctl_kong::logs::kong_messages::find_quotation(&failure.message) {
             Some(words) => self.says(words),
             None => self.detail(&failure.message),
         }

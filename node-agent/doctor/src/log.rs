@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::logs::entry::{self, Entry, Level};
-use kctl_node_agent::gateway::logs::error_log::{self, LoggedError};
+use kctl_kong::logs::entry::{self, Entry, Level};
+use kctl_kong::logs::error_log::{self, LoggedError};
 
 use super::facts::LogMessages;
 

@@ -6,8 +6,8 @@
 
 pub(crate) mod cure;
 
-use kctl_node_agent::gateway::environment::variable;
-use kctl_node_agent::gateway::logs::access_log::{ChosenLog, NoLog};
+use kctl_kong::environment::variable;
+use kctl_kong::logs::access_log::{ChosenLog, NoLog};
 use kctl_shared::blind_spots;
 use kctl_shared::codes::Code;
 use kctl_shared::traffic::BlindSpots;

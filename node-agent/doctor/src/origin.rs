@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::environment::variable;
+use kctl_kong::environment::variable;
 
 use super::facts::Facts;
 

@@ -6,7 +6,7 @@
 //! `GET /`. A *scratch Kong* is a temporary second Kong that tests whether the plugins load.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_node_agent::gateway::admin_api::Readiness;
+use kctl_kong::admin_api::Readiness;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use kctl_agent_core::reconcile::DrainState;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Failure, Grant};
 
 use super::Agent;
 use crate::hooks::{Hook, Hooks};
-use crate::reconcile::DrainState;
 
 /// Pause before a failed hook runs again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);

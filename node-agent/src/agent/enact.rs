@@ -19,6 +19,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kctl_agent_core::gateway::{EnactError, Intent};
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_agent_core::reconcile::{NodeObservation, purpose};
+use kctl_agent_core::status;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, NodeSpec, PluginSpec, StepWord};
@@ -27,12 +32,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::{Agent, IDLE_INTERVAL, is_transient, send_if_changed};
-use crate::gateway::{EnactError, Intent};
-use crate::ledger_state::LedgerState;
 use crate::packages::LinkTargets;
-use crate::reconcile::{NodeObservation, purpose};
-use crate::status;
-use crate::wanted::WantedPlugins;
 
 /// How long a proof may go on although its change is no longer wanted.
 const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -262,7 +262,7 @@ impl Agent {
         } else {
             "failed together, now trying them one by one"
         };
-        tracing::warn!(plugins = crate::action::join_names(plugins), %failure, "{outcome}");
+        tracing::warn!(plugins = kctl_agent_core::action::join_names(plugins), %failure, "{outcome}");
     }
 
     pub(super) fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {

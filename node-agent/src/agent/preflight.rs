@@ -10,19 +10,19 @@
 
 use std::collections::BTreeMap;
 
+use kctl_agent_core::action::join_names;
+use kctl_agent_core::attempts::Attempts;
+use kctl_agent_core::gateway::{ConfigCheck, ConfigChecks, Preflight};
+use kctl_agent_core::reconcile::rehearsals::{self, Rehearsals};
+use kctl_agent_core::reconcile::{NodeObservation, purpose};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::scratch::preflight;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, PreflightCheck, Purpose};
 
 use super::{Agent, is_transient};
-use crate::action::join_names;
-use crate::attempts::Attempts;
-use crate::gateway::scratch::preflight;
-use crate::gateway::{ConfigCheck, ConfigChecks, Preflight};
 use crate::packages::LinkTargets;
-use crate::reconcile::rehearsals::{self, Rehearsals};
-use crate::reconcile::{NodeObservation, purpose};
-use crate::wanted::WantedPlugins;
 
 impl Agent {
     /// Tests `wanted`, which changes `plugins`, and records the outcome.

@@ -3,11 +3,10 @@
 //! The full check (the *proof*) costs more than a turn should. So it is repeated only if Kong's
 //! master or the list of plugins has changed, or if the observation gives a reason for doubt.
 
+use kctl_agent_core::gateway::{KongObservation, Runtime};
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-
-use crate::gateway::{KongObservation, Runtime};
-use crate::wanted::WantedPlugins;
 
 #[derive(Default)]
 pub(super) struct ProofCache {

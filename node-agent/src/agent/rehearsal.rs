@@ -1,14 +1,14 @@
 //! Runs a preflight that includes rehearsals, and cancels it if a newer spec demands that.
 
+use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal};
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_agent_core::reconcile::rehearsals::{Rehearsals, must_cancel};
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::rehearsal_text::describe_failure;
 use kctl_shared::spec::{Failure, NodeSpec, PreflightCheck};
 use tokio_util::sync::CancellationToken;
 
 use super::Agent;
-use crate::gateway::{ConfigChecks, Preflight, Rehearsal};
-use crate::reconcile::NodeObservation;
-use crate::reconcile::rehearsals::{Rehearsals, must_cancel};
-use crate::wanted::WantedPlugins;
 
 impl Agent {
     /// Tests `wanted`, and adds the reports to `rehearsals`. Returns `None` if it was cancelled.

@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use kctl_agent_core::ledger_state::LedgerState;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
@@ -20,7 +21,6 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
 
 use crate::artifact_source::ArtifactSource;
-use crate::ledger_state::LedgerState;
 use crate::packages::build_go_artifact;
 
 #[derive(Clone, Debug, Default)]

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -13,7 +14,6 @@ use super::BootGateOptions;
 use crate::artifact_source::ArtifactSource;
 use crate::config::Config;
 use crate::packages::Packages;
-use crate::wanted::WantedPlugins;
 
 /// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts
 /// together.

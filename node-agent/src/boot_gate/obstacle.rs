@@ -1,11 +1,10 @@
 //! Decides whether Kong may start after a failure of the boot gate, the command that prepares the
 //! node's plugins before Kong's start.
 
+use kctl_kong::identity::Identity;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
-
-use crate::gateway::identity::Identity;
 
 /// Why the boot gate did not finish.
 #[derive(Clone, Debug)]

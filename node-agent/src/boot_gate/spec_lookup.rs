@@ -10,6 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::gateway::Runtime as _;
+use kctl_host::directory_lock::DirectoryLock;
+use kctl_kong_adapter::{Kong, Limits};
 use kctl_net::network::Tcp;
 use kctl_net::tls::Material;
 use kctl_shared::codes::{Class, Code};
@@ -23,9 +26,6 @@ use super::unregistered;
 use crate::artifact_source::ArtifactSource;
 use crate::certificates::Certificates;
 use crate::config::Config;
-use crate::directory_lock::DirectoryLock;
-use crate::gateway::Runtime as _;
-use crate::gateway::kong::{Kong, Limits};
 use crate::leader::CurrentMember;
 use crate::ledger::Ledger;
 use crate::packages::Packages;

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kctl_kong::process::supervised::Stream;
 use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -15,7 +16,6 @@ use rustix::process::{Pid, Signal, WaitOptions};
 use super::directory::Directory;
 use crate::DAEMON;
 use crate::config::Config;
-use crate::gateway::process::supervised::Stream;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The pause doubles up to this. After a much longer pause, the leader would consider the node

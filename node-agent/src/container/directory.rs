@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_host::directory_lock::DirectoryLock;
+use kctl_host::durable::make_directories;
+use kctl_kong::environment::Variables;
+use kctl_kong::process::supervised::Stream;
 use kctl_net::tls::write_private;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::fs::Access;
 
 use super::install;
-use crate::directory_lock::DirectoryLock;
-use crate::durable::make_directories;
-use crate::gateway::environment::Variables;
-use crate::gateway::process::supervised::Stream;
 
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
 

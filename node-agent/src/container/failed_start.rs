@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::Dialect;
+use kctl_kong::environment::Environment;
+use kctl_kong::identity::Identity;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::logs::entry;
+use kctl_kong::logs::kong_messages::{self, quote};
+use kctl_kong::logs::subject::find_plugin_name;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 
 use crate::boot_gate::{BootOutcome, unregistered};
 use crate::config::Config;
-use crate::gateway::environment::Environment;
-use crate::gateway::identity::Identity;
-use crate::gateway::installation::cli::Cli;
-use crate::gateway::logs::entry;
-use crate::gateway::logs::kong_messages::{self, quote};
-use crate::gateway::logs::subject::find_plugin_name;
-use crate::wanted::WantedPlugins;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING_PLUGIN_PHRASES: [&str; 2] = [

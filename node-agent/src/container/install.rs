@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, Command, value_parser};
+use kctl_host::durable::make_directories;
+use kctl_kong::environment::Variables;
 use kctl_net::daemon::Daemon;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::invocation::ENTRYPOINTS;
-use crate::durable::make_directories;
-use crate::gateway::environment::Variables;
 
 /// Names a file that bash runs before every script.
 pub const BASH_ENV: &str = "BASH_ENV";

@@ -8,9 +8,10 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_kong::installation::locate;
+use kctl_kong::process::start_command::TEMPLATE_OPTION;
+
 use super::kong_settings::KongSettings;
-use crate::gateway::installation::locate;
-use crate::gateway::process::start_command::TEMPLATE_OPTION;
 
 /// The names of the entrypoint in Kong's official images.
 pub const ENTRYPOINTS: [&str; 2] = ["docker-entrypoint.sh", "entrypoint.sh"];

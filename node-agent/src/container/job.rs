@@ -8,6 +8,11 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::process::supervised::Stream;
+use kctl_kong::process::{self, start_environment};
+use kctl_kong_adapter::{Kong, Limits, LoadVerdict};
 use kctl_shared::fault::Fault;
 use rustix::process::{Signal, WaitOptions};
 
@@ -17,11 +22,6 @@ use super::kong_settings::KongSettings;
 use super::signals::Signals;
 use super::{output, supervisor};
 use crate::config::Config;
-use crate::gateway::kong::{Kong, Limits, LoadVerdict};
-use crate::gateway::logs::subject::find_plugin_name;
-use crate::gateway::process::supervised::Stream;
-use crate::gateway::process::{self, start_environment};
-use crate::wanted::WantedPlugins;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.

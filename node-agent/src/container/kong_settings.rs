@@ -13,13 +13,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::kong_conf::{KongConf, servers};
+use kctl_kong::environment::{self, Variables};
+use kctl_kong::installation::locate;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
 use crate::boot_gate::to_fault;
-use crate::gateway::environment::{self, Variables};
-use crate::gateway::installation::locate;
 
 const HEADER: &[u8] =
     b"# Written by `kctl node-agent run` at every start, from kong.conf and KONG_... variables.\n";

@@ -12,9 +12,8 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use kctl_kong::process::supervised::Stream;
 use rustix::fs::Mode;
-
-use crate::gateway::process::supervised::Stream;
 
 /// The capacity of a pipe.
 const CHUNK_BYTES: usize = 64 << 10;

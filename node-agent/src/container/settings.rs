@@ -10,6 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_kong::environment::Variables;
+use kctl_kong::installation::locate;
 use kctl_net::endpoint;
 use kctl_net::tls::{JOIN_TOKEN_VAR, Token};
 use kctl_shared::codes::Code;
@@ -21,8 +23,6 @@ use super::directory::Directory;
 use super::invocation::Invocation;
 use crate::boot_gate::fallback::Fallback;
 use crate::config::{self, Config};
-use crate::gateway::environment::Variables;
-use crate::gateway::installation::locate;
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.

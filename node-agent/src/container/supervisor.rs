@@ -8,6 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kctl_host::guarded;
+use kctl_kong::process::supervised::Stream;
+use kctl_kong::process::{self, ProcessTree};
+use kctl_kong::scratch;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
@@ -18,11 +22,7 @@ use super::directory::Directory;
 use super::output;
 use super::signals::{self, Signals};
 use crate::config::Config;
-use crate::gateway::process::supervised::Stream;
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::scratch;
 use crate::goodbye::{self, Ending};
-use crate::guarded;
 
 /// Time between two looks at Kong's processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

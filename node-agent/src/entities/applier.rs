@@ -17,6 +17,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::entity_task::{
+    may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
+};
+use kctl_agent_core::gateway::Entities;
+use kctl_kong::entities::ingress;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
@@ -26,11 +31,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::lease::{Lease, ensure_lease_lasts};
 use super::saved::SavedEntities;
-use crate::entity_task::{
-    may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
-};
-use crate::gateway::Entities;
-use crate::gateway::entities::ingress;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause, while a removal only waits for its last scans.

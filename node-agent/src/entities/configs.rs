@@ -22,6 +22,7 @@ mod round;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::gateway::Configurations;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, is_declarative_file_error};
 use kctl_shared::spec::{Failure, NodeSpec};
@@ -29,7 +30,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::entities::lease::Lease;
-use crate::gateway::Configurations;
 use exchange::Exchange;
 pub use question::Questions;
 use round::{ConfigWorker, RoundOutcome};

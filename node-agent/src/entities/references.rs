@@ -8,15 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_agent_core::gateway::{Gateway, POSTED_CONFIG_NAME};
+use kctl_kong::entities::ingress;
 use kctl_kong_config::compare::TAG;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Entity, Failure};
 use tokio::sync::Semaphore;
-
-use crate::gateway::entities::ingress;
-use crate::gateway::{Gateway, POSTED_CONFIG_NAME};
 
 /// Time limit for an answer; the control plane waits no longer.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(4);

@@ -11,6 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
+use kctl_agent_core::gateway::KongObservation;
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_host::disk::io_failure;
+use kctl_host::guarded;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, go, hash_tree};
 use kctl_shared::codes::Code;
@@ -18,12 +22,8 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 
-use super::disk::io_failure;
 use super::integrity::hash_metadata;
 use super::{Packages, path_method};
-use crate::gateway::KongObservation;
-use crate::guarded;
-use crate::ledger_state::LedgerState;
 
 /// Saves hashing the files of each discovered plugin on every turn of the agent's loop.
 pub(super) type DiscoveryCache = BTreeMap<PluginName, CachedDigest>;

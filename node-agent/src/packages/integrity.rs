@@ -7,12 +7,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use kctl_host::durable::sorted_entries;
+use kctl_kong::servers::Server;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Placement;
 
 use super::Packages;
-use crate::durable::sorted_entries;
-use crate::servers::Server;
 
 /// Every user may read and execute the file.
 const EXECUTABLE_BITS: u32 = 0o555;

@@ -19,6 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kctl_agent_core::reconcile::Conflicts;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::disk::{io_failure, make_dirs, sync_dirs, write_new};
+use kctl_host::{durable, guarded};
+use kctl_kong::installation::resolve::extras_list_path;
 use kctl_package::hash_tree;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -26,11 +31,6 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;
-use super::disk::{io_failure, make_dirs, sync_dirs, write_new};
-use crate::gateway::installation::resolve::extras_list_path;
-use crate::reconcile::Conflicts;
-use crate::wanted::WantedPlugins;
-use crate::{durable, guarded};
 
 /// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
 /// Links are relative so that they still work if `lua_dir` is mounted elsewhere.

@@ -14,17 +14,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_host::disk::{io_failure, write_all_new, write_new};
+use kctl_host::guarded;
+use kctl_host::process_group::{DEFAULT_PATH, ProcessGroup};
+use kctl_kong::installation::locate;
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::disk::{io_failure, write_all_new, write_new};
 use super::work_dir::WorkDir;
 use crate::config::Config;
-use crate::gateway::installation::locate;
-use crate::guarded;
-use crate::process_group::DEFAULT_PATH;
-use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -194,7 +193,7 @@ impl Luarocks {
         let source = work_dir.path().join(dir_name);
 
         // Write the input for LuaRocks, as the user that runs it.
-        crate::blocking::run_blocking({
+        kctl_host::blocking::run_blocking({
             let input_file = source.join(&file);
             let package = package.clone();
             let source = source.clone();

@@ -7,14 +7,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kctl_kong::installation::resolve::BUILTIN_LUA_PATH;
 use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
-
-use crate::gateway::installation::resolve::BUILTIN_LUA_PATH;
 
 /// Finds the plugin's own directory: at `dir` if that is given, else on the Lua path.
 ///

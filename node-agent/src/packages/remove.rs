@@ -6,19 +6,18 @@
 //! A *tree* is a directory into which LuaRocks installs. The user may name a *shared* tree.
 //! Without one, the slot itself is a *private* tree.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
+use kctl_host::disk::io_failure;
+use kctl_host::durable;
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
-use super::disk::io_failure;
 use super::{Packages, luarocks};
-use crate::durable;
 
 impl Packages {
     /// Whether removing the placement deletes modules from a shared LuaRocks tree. Other code can

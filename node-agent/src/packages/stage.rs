@@ -18,11 +18,16 @@
 //! directory.
 
 use std::fs::{File, Permissions};
-use std::io;
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::blocking::run_blocking;
+use kctl_host::disk::{io_failure, make_dirs, sync_all, sync_dirs, write_all_new};
+use kctl_host::durable;
+use kctl_host::guarded::{self, Place};
+use kctl_kong::slot::Note;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, hash_release, native};
 use kctl_shared::codes::Code;
@@ -32,14 +37,8 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, Failure, ReleaseRef, Runtime};
 
-use super::disk::{io_failure, make_dirs, sync_all, sync_dirs, write_all_new};
-use super::slot::Note;
 use super::tree::RockTree;
 use super::{Packages, path_method};
-use crate::blocking::run_blocking;
-use crate::durable;
-use crate::guarded::{self, Place};
-use crate::wanted::WantedPlugins;
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const FILE_OVERHEAD_BYTES: u64 = 4096;

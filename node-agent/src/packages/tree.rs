@@ -22,6 +22,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kctl_host::directory_lock::LockFile;
+use kctl_host::disk::{self, io_failure};
+use kctl_host::durable;
+use kctl_host::guarded::{self, Place};
+use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
@@ -29,13 +34,8 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::disk::{self, io_failure};
 use super::luarocks::{Luarocks, Rock, has_stale_manifest, installed_rocks, is_cleanly_installed};
-use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use super::work_dir::WorkDir;
-use crate::directory_lock::LockFile;
-use crate::durable;
-use crate::guarded::{self, Place};
 
 /// How long to wait for the lock on the tree.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,16 +11,16 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use kctl_host::disk::{io_failure, make_dirs, prune};
+use kctl_host::guarded::{Place, find_other_owner};
+use kctl_host::rights::Rights;
+use kctl_kong::identity::Identity;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use kctl_shared::spec::Failure;
 use tempfile::TempDir;
 
 use super::Packages;
-use super::disk::{io_failure, make_dirs, prune};
-use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
-use crate::gateway::identity::Identity;
-use crate::gateway::process::ProcessTree;
-use crate::guarded::{Place, find_other_owner};
-use crate::rights::Rights;
 
 /// A temporary directory, with the rights under which LuaRocks runs and a tree is changed.
 pub(super) struct WorkDir {

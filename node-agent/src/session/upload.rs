@@ -4,6 +4,7 @@
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use kctl_host::blocking::run_blocking;
 use kctl_net::blob::Blob;
 use kctl_net::network::Dialer;
 use kctl_package::{Package, upload};
@@ -16,7 +17,6 @@ use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 
 use super::Session;
-use crate::blocking::run_blocking;
 use crate::leader::{self, TIMEOUTS};
 use crate::packages::Packages;
 

@@ -19,11 +19,11 @@ mod change;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
-use kctl_node_agent::action::Action;
-use kctl_node_agent::ledger_state::LedgerState;
-use kctl_node_agent::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
-use kctl_node_agent::status;
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::action::Action;
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_agent_core::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
+use kctl_agent_core::status;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement};

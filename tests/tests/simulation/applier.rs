@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::entity_task::{
+use kctl_agent_core::entity_task::{
     may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
 };
 use kctl_shared::codes::Code;

@@ -13,13 +13,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
-use kctl_node_agent::gateway::{
+use kctl_agent_core::gateway::{
     Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
     Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime, Traffic, TrafficSample,
 };
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::KongObservation;
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::KongObservation;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongFacts, KongState};

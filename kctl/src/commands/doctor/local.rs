@@ -10,7 +10,7 @@ use std::time::Duration;
 use kctl_doctor::gather::{KongLocation, gather};
 use kctl_doctor::repair::repair;
 use kctl_doctor::{Facts, Finding, Note, Repair, check_access_log, diagnose, list_passed_checks};
-use kctl_node_agent::gateway::admin_api::Credentials;
+use kctl_kong::admin_api::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
 

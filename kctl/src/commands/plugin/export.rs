@@ -14,7 +14,7 @@ pub(super) mod tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::environment::variable;
+use kctl_kong::environment::variable;
 use kctl_package::{KnownKong, LoadedPackage, Package, go};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;

@@ -7,12 +7,12 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_kong::admin_api::Credentials;
+use kctl_kong::config::KongConfig;
+use kctl_kong::identity::{Identity, KongPaths, Source};
+use kctl_kong::installation::locate;
+use kctl_kong::process::{self, ProcessTree};
 use kctl_node_agent::config::default_state_dir;
-use kctl_node_agent::gateway::admin_api::Credentials;
-use kctl_node_agent::gateway::config::KongConfig;
-use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
-use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::process::{self, ProcessTree};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 

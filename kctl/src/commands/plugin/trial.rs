@@ -21,7 +21,7 @@ mod text;
 mod verdict;
 mod watch;
 
-use kctl_node_agent::gateway::scratch::rehearsal::{Rehearser, Side};
+use kctl_kong::scratch::rehearsal::{Rehearser, Side};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
 use kctl_shared::rehearsal::RehearsalReport;

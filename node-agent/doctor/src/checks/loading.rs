@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::gateway::logs::subject::find_plugin_name;
+use kctl_kong::logs::subject::find_plugin_name;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;

@@ -151,10 +151,8 @@ fn check_relative_entries(facts: &Facts) -> Option<Finding> {
     let (names, entries): (Vec<&str>, Vec<&String>) = relative_plugins.unzip();
     let entry = entries.first()?;
     let directory = facts.working_dir.display();
-    let absolute_path = kctl_node_agent::gateway::installation::resolve::absolute(
-        lua_path(facts),
-        &facts.working_dir,
-    );
+    let absolute_path =
+        kctl_kong::installation::resolve::absolute(lua_path(facts), &facts.working_dir);
     let message = format!(
         "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",
         names.join(", "),

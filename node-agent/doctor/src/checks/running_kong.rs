@@ -8,10 +8,10 @@
 //! A reload (`Repair::Load`) can repair an error of the running workers if the plugins on disk load
 //! by now, which a test in a second Kong has shown.
 
-use kctl_node_agent::gateway::UncaughtError;
-use kctl_node_agent::gateway::admin_api::Readiness;
-use kctl_node_agent::gateway::logs::kong_messages;
-use kctl_node_agent::gateway::logs::subject::find_plugin_name;
+use kctl_agent_core::gateway::UncaughtError;
+use kctl_kong::admin_api::Readiness;
+use kctl_kong::logs::kong_messages;
+use kctl_kong::logs::subject::find_plugin_name;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;

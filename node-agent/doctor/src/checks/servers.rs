@@ -1,6 +1,6 @@
 //! Checks plugin servers: programs that run plugins written in other languages than Lua.
 
-use kctl_node_agent::gateway::process::plugin_servers::Outage;
+use kctl_kong::process::plugin_servers::Outage;
 use kctl_shared::codes::Code;
 
 use crate::facts::BrokenPluginServer;

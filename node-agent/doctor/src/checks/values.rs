@@ -3,7 +3,7 @@
 
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::Comments;
-use kctl_node_agent::gateway::environment::variable;
+use kctl_kong::environment::variable;
 use kctl_shared::codes::Code;
 
 use crate::lines::{Line, is_secret};

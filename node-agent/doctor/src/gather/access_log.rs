@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use kctl_node_agent::gateway::conf::kong_env::KongEnv;
-use kctl_node_agent::gateway::logs::access_log::{self, NoLog};
-use kctl_node_agent::gateway::process::supervised;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::logs::access_log::{self, NoLog};
+use kctl_kong::process::supervised;
 
 use super::KongLocation;
 use crate::facts::AccessLog;

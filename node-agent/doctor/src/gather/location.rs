@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::node_conf::NodeConf;
+use kctl_kong::admin_api::{AdminApi, Credentials};
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Variables;
+use kctl_kong::identity::{Identity, KongPaths, Source};
+use kctl_kong::installation::cli::{Cli, Template};
+use kctl_kong::installation::locate;
+use kctl_kong::process::{ProcessTree, start_command, start_environment};
 use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::container::{self, EDITED};
-use kctl_node_agent::gateway::admin_api::{AdminApi, Credentials};
-use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::gateway::conf::kong_env::KongEnv;
-use kctl_node_agent::gateway::environment::Variables;
-use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
-use kctl_node_agent::gateway::installation::cli::{Cli, Template};
-use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::process::{ProcessTree, start_command, start_environment};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 

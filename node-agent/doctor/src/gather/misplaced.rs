@@ -9,8 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kctl_node_agent::durable::sorted_entries;
-use kctl_node_agent::guarded;
+use kctl_host::durable::sorted_entries;
+use kctl_host::guarded;
 
 use super::plugins::real_path;
 use crate::spelling::is_folder_of;

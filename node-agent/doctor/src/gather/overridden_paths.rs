@@ -1,6 +1,6 @@
 //! Finds plugins that are missing because a later `lua_package_path` line overrides an earlier one.
 
-use kctl_node_agent::gateway::installation::resolve::resolve;
+use kctl_kong::installation::resolve::resolve;
 
 use crate::facts::Facts;
 

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_node_agent::gateway::conf::kong_env::KongEnv;
-use kctl_node_agent::gateway::environment::variable;
-use kctl_node_agent::gateway::process::ProcessTree;
-use kctl_node_agent::gateway::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::variable;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
 
 use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 

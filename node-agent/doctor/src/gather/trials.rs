@@ -14,22 +14,22 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kctl_agent_core::gateway::Preflight;
 use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport, ReloadMethod};
 use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::gateway::conf::kong_env::{self, KongEnv};
-use kctl_node_agent::gateway::environment::Environment;
-use kctl_node_agent::gateway::installation::cli::{Cli, CommandOutput};
-use kctl_node_agent::gateway::installation::distribution::Distribution;
-use kctl_node_agent::gateway::installation::migrations::DueMigrations;
-use kctl_node_agent::gateway::installation::resolve;
-use kctl_node_agent::gateway::logs::kong_messages::{self, QUOTE_PREFIX, quote};
-use kctl_node_agent::gateway::logs::subject::find_plugin_name;
-use kctl_node_agent::gateway::scratch::Scratch;
-use kctl_node_agent::gateway::scratch::preflight::{self, Checked, PreflightRunner};
-use kctl_node_agent::guarded;
+use kctl_host::guarded;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::{Cli, CommandOutput};
+use kctl_kong::installation::distribution::Distribution;
+use kctl_kong::installation::migrations::DueMigrations;
+use kctl_kong::installation::resolve;
+use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX, quote};
+use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::scratch::Scratch;
+use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::gateway::logs::access_log::ChosenLog;
+use kctl_kong::logs::access_log::ChosenLog;
 
 use crate::facts::AccessLog;
 

@@ -21,7 +21,7 @@ pub struct WritePermission<'a> {
 
 impl WritePermission<'_> {
     pub fn covers(&self, id: &str) -> bool {
-        crate::config_task::may_write(self.task, self.changed_ids, id)
+        kctl_agent_core::config_task::may_write(self.task, self.changed_ids, id)
             || self.ids_with_new_fields.contains(id)
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::{Answer, Question};
@@ -23,7 +24,6 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::exchange::Exchange;
-use crate::gateway::Configurations;
 
 /// Time limit for downloading a question.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);

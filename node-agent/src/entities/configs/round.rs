@@ -25,6 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_agent_core::config_task::FinishedTask;
+use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, compare_usable};
@@ -41,9 +43,7 @@ use tokio::time::Instant;
 use super::exchange::Exchange;
 use super::messages::{Tense, describe, scrub_file_rejection, scrub_rejection, subject};
 use super::permission::{WritePermission, WriteWindow};
-use crate::config_task::FinishedTask;
 use crate::entities::lease::{Lease, ensure_lease_lasts};
-use crate::gateway::Configurations;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
@@ -145,7 +145,8 @@ impl ConfigWorker {
 
         self.fetch_set_unless_cached(task).await?;
         // This is `task`, except that `write` is off once the revision is in Kong.
-        let remaining = crate::config_task::remaining_task(task, self.finished_task.as_ref());
+        let remaining =
+            kctl_agent_core::config_task::remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
             self.mark_revision_applied(&remaining, report);
         }
@@ -295,7 +296,7 @@ impl ConfigWorker {
         // Open the window first. If the lease lapses at any time after the leader's confirmation,
         // the window then stops the remaining writes.
         let window = WriteWindow::new(&self.lease);
-        if crate::config_task::must_confirm_task(changes_entities || edit.is_some()) {
+        if kctl_agent_core::config_task::must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
 

@@ -22,9 +22,9 @@ mod scratch;
 mod templates;
 mod versions;
 
-use kctl_node_agent::gateway::kong::Kong;
-use kctl_node_agent::gateway::{Changes as _, ConfigChecks, Preflight};
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::{Changes as _, ConfigChecks, Preflight};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_adapter::Kong;
 use kctl_shared::spec::Failure;
 
 /// Runs the preflight in which Kong only parses its configuration and loads the plugins.

@@ -8,7 +8,7 @@ mod full_disk;
 use std::fs;
 use std::path::PathBuf;
 
-use kctl_node_agent::reconcile::AgentPolicy;
+use kctl_agent_core::reconcile::AgentPolicy;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;

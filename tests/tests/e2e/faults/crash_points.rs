@@ -16,7 +16,7 @@ mod machine;
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::durable::{RARE_STEPS, STEPS};
+use kctl_host::durable::{RARE_STEPS, STEPS};
 
 use crate::fixtures::agent;
 use machine::{Change, Machine, NodeState};

@@ -14,7 +14,7 @@ mod sources;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::directory_lock::LOCK_FILE;
+use kctl_host::directory_lock::LOCK_FILE;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::go::{
     self, Mode, NAME, guard_route, processes, wait_until_guarded, wrong_statuses_during,

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::config_task::{FinishedTask, may_write, must_confirm_task, remaining_task};
+use kctl_agent_core::config_task::{FinishedTask, may_write, must_confirm_task, remaining_task};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::spec::Failure;

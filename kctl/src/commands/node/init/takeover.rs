@@ -10,12 +10,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_host::durable;
+use kctl_host::guarded::{Place, find_other_owner};
+use kctl_kong_adapter::adapter_state::AdapterStateFile;
 use kctl_node_agent::config::Config;
-use kctl_node_agent::durable;
-use kctl_node_agent::gateway::adapter_state::AdapterStateFile;
-use kctl_node_agent::guarded::{Place, find_other_owner};
 use kctl_node_agent::ledger::Ledger;
-use kctl_node_agent::ledger_state::LedgerState;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;

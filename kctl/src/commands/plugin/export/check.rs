@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
-use kctl_node_agent::gateway::installation::locate;
-use kctl_node_agent::gateway::kong::Kong;
-use kctl_node_agent::gateway::logs::kong_messages;
-use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_kong::installation::locate;
+use kctl_kong::logs::kong_messages;
+use kctl_kong_adapter::Kong;
 use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -8,9 +8,9 @@ use std::{env, fs};
 
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::kong_conf::servers::{self, NAMES, split_names};
-use kctl_node_agent::gateway::installation::{locate, resolve};
-use kctl_node_agent::gateway::process::utf8_variables;
-use kctl_node_agent::gateway::scratch::inheritance::key_of;
+use kctl_kong::conf::inheritance::key_of;
+use kctl_kong::installation::{locate, resolve};
+use kctl_kong::process::utf8_variables;
 use kctl_package::native::is_loader;
 use kctl_package::{Package, module_name};
 use kctl_shared::codes::Code;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kctl_conf_editor::kong_conf::servers::{NAMES, key};
-use kctl_node_agent::gateway::process::utf8_variables;
+use kctl_kong::process::utf8_variables;
 use kctl_package::Package;
 use kctl_package::go::{Dump, ServerOptions, query_priority};
 use kctl_shared::fault::Fault;

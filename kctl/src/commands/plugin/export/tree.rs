@@ -12,8 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, is_usable_lua_dir};
-use kctl_node_agent::durable::make_directories;
-
+use kctl_host::durable::make_directories;
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::scratch::rehearsal::Confinement;
+use kctl_kong::scratch::rehearsal::Confinement;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;

@@ -1,6 +1,6 @@
 //! Picks the plugin's own lines from Kong's error log. Pure.
 
-use kctl_node_agent::gateway::logs::entry::{Entry, Level, LuaMessage, first_line};
+use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line};
 use kctl_rehearsal::run::Call;
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::scratch::rehearsal::{GoPlugin, Setup};
+use kctl_kong::scratch::rehearsal::{GoPlugin, Setup};
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -1,7 +1,7 @@
 //! Decides what fails a trial, and what the author can do next. Pure.
 
-use kctl_node_agent::gateway::logs::kong_messages;
-use kctl_node_agent::gateway::scratch::rehearsal::StartError;
+use kctl_kong::logs::kong_messages;
+use kctl_kong::scratch::rehearsal::StartError;
 use kctl_rehearsal::plan::{Origin, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
 use kctl_shared::codes::Code;

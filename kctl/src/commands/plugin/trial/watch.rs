@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_node_agent::gateway::installation::stamp;
+use kctl_kong::installation::stamp;
 use kctl_shared::codes::Code;
 
 use crate::fail::{CliError, Outcome};

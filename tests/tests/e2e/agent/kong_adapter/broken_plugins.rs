@@ -7,7 +7,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kctl_node_agent::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
+use kctl_agent_core::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::StepWord;
 use kctl_tests::until;

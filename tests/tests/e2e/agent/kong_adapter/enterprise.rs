@@ -7,11 +7,11 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::admin_api::Credentials;
-use kctl_node_agent::gateway::config::KongConfig;
-use kctl_node_agent::gateway::kong::Kong;
-use kctl_node_agent::gateway::{Changes as _, Entities as _, Preflight, Runtime as _};
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::{Changes as _, Entities as _, Preflight, Runtime as _};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::admin_api::Credentials;
+use kctl_kong::config::KongConfig;
+use kctl_kong_adapter::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use serde_json::json;

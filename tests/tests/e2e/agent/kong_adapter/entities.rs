@@ -5,7 +5,7 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_node_agent::gateway::{Changes as _, Entities as _, Runtime as _, Traffic as _};
+use kctl_agent_core::gateway::{Changes as _, Entities as _, Runtime as _, Traffic as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_tests::wait::until_async;

@@ -4,8 +4,8 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_node_agent::gateway::kong::Limits;
-use kctl_node_agent::gateway::{Preflight, Runtime as _};
+use kctl_agent_core::gateway::{Preflight, Runtime as _};
+use kctl_kong_adapter::Limits;
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 

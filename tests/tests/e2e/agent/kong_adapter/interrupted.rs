@@ -4,8 +4,8 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure.
 
-use kctl_node_agent::gateway::Runtime as _;
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::Runtime as _;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 
 use crate::fixtures::node::{Node, enact, expect_rolled_back, without};

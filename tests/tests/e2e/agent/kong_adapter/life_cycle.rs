@@ -4,7 +4,7 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_node_agent::gateway::{Changes as _, Runtime as _};
+use kctl_agent_core::gateway::{Changes as _, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_tests::process::kill;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use kctl_node_agent::gateway::kong::{Kong, Limits};
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_adapter::{Kong, Limits};
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
 use kctl_shared::spec::PreflightCheck;
 
 use super::NO_CONFIGS;

@@ -8,7 +8,7 @@
 use std::fs;
 use std::time::Duration;
 
-use kctl_node_agent::gateway::{Changes as _, EnactError, Runtime as _};
+use kctl_agent_core::gateway::{Changes as _, EnactError, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 use kctl_tests::wait::deadline;

@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_node_agent::gateway::config::KongConfig;
-use kctl_node_agent::gateway::kong::{Kong, Limits};
-use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::config::KongConfig;
+use kctl_kong_adapter::{Kong, Limits};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::PreflightCheck;

@@ -9,9 +9,9 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::config::{Apply, KongConfig};
-use kctl_node_agent::gateway::kong::Kong;
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::config::{Apply, KongConfig};
+use kctl_kong_adapter::Kong;
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};

@@ -7,8 +7,8 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::Runtime as _;
-use kctl_node_agent::wanted::WantedPlugins;
+use kctl_agent_core::gateway::Runtime as _;
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
@@ -186,7 +186,7 @@ async fn an_unsupported_kong_is_not_changed() {
     for name in ["kong-0.9.3", "kong-7.0.0"] {
         let other = node.path(name);
         fs::copy(&node.bin, &other).unwrap();
-        let kong = node.gateway_on(other, kctl_node_agent::gateway::kong::Limits::default());
+        let kong = node.gateway_on(other, kctl_kong_adapter::Limits::default());
         let failure = parse_preflight(&kong, &write_compatible_plugin(&node, "1.0.0", ""))
             .await
             .unwrap_err();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use kctl_node_agent::reconcile::AgentPolicy;
+use kctl_agent_core::reconcile::AgentPolicy;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use kctl_tests::plugins;

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use kctl_kong::servers::Server;
+use kctl_kong_adapter::adapter_state::AdapterState;
 use kctl_node_agent::boot_gate::fallback::Fallback;
-use kctl_node_agent::gateway::adapter_state::AdapterState;
 use kctl_node_agent::ledger::Ledger;
-use kctl_node_agent::servers::Server;
 use kctl_sandbox::dev::ports;
 use kctl_shared::digest::Digest;
 use kctl_shared::export::{MANIFEST, Manifest};

@@ -1,0 +1,593 @@
+//! What the Kong adapter remembers over a restart of the agent, in the file `kong.json`.
+//!
+//! A change records three things, in this order:
+//!
+//! 1. A [`PendingEdit`], before kong.conf is edited.
+//! 2. A [`Load`], before nginx's master gets the signal (HUP) to reload.
+//! 3. A [`Proof`], once the new workers are verified to run the wanted plugins.
+//!
+//! Each configuration loads its plugins from a *link directory* of its own. The times of the loads
+//! tell which of these directories old workers may still read from.
+//!
+//! Losing the file is safe: the adapter then observes Kong again, reloads once more than needed, or
+//! keeps a link directory longer. Most fields describe one nginx master process, and are reset when
+//! another master runs.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::durable::{Replacement, replace, replace_all};
+use kctl_host::guarded;
+use kctl_kong::logs::error_log::{ErrorLog, LogMark};
+use kctl_kong::process::{self, ProcessId, ProcessTree};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// The time recorded for the configuration that a master already had when the agent found it.
+const BEFORE_ANY_RELOAD: u64 = 0;
+/// Number of reloads that are remembered. Older ones have no workers left in practice.
+const MAX_LOADS: usize = 64;
+/// The name of the write that copies `.kong_env`. Tests inject faults by such *step* names.
+const KEEP_PREPARED_STEP: &str = "kong.keep-armed";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AdapterState {
+    /// The kernel's boot id. Process ids and ticks mean nothing in another boot.
+    boot: String,
+    master: Option<ProcessId>,
+    /// The reloads of this master, oldest first. The first entry is what it had when the agent
+    /// found it.
+    loads: Vec<Load>,
+    /// The latest proof.
+    pub proof: Option<Proof>,
+    /// Where the error logs ended before the latest reload.
+    log: Vec<LogMark>,
+    /// The processes that the latest reload replaces. They log errors of their own configuration
+    /// until they end.
+    #[serde(default)]
+    pub replaced: BTreeSet<i32>,
+    /// An edit that is neither proven nor rolled back.
+    pub pending: Option<PendingEdit>,
+    /// A restart was begun and nothing was proven since.
+    #[serde(default)]
+    restarting: bool,
+    /// This node began migrations that are to be finished once every node has the plugin.
+    #[serde(default)]
+    pub migrating: bool,
+    /// The custom nginx template of the last reload or restart.
+    #[serde(default)]
+    template: Option<PathBuf>,
+    /// Where the error logs ended when kong.conf was changed for the next master.
+    #[serde(default)]
+    start_log: Vec<LogMark>,
+}
+
+/// A configuration that was sent to the master with a HUP.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Load {
+    #[serde(rename = "generation")]
+    link_dir: Option<PathBuf>,
+    /// When the HUP was sent, in clock ticks since boot, or [`BEFORE_ANY_RELOAD`].
+    sent: u64,
+    /// When the result was proven, in the same unit.
+    proven: Option<u64>,
+}
+
+/// The workers that were verified to run `wanted`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Proof {
+    pub wanted: WantedPlugins,
+    pub workers: BTreeSet<ProcessId>,
+}
+
+/// Names that an edit by the agent added to kong.conf's list of plugins, or removed from it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PendingEdit {
+    pub added: BTreeSet<String>,
+    pub removed: BTreeSet<String>,
+    /// The master that ran during the edit.
+    #[serde(default)]
+    pub master: Option<ProcessId>,
+}
+
+impl AdapterState {
+    /// Whether `wanted` replaces or drops a release that is proven to run.
+    pub fn ends_a_release(&self, wanted: &WantedPlugins) -> bool {
+        let mut running = self.proof.iter().flat_map(|proof| &proof.wanted.listed);
+        running.any(|(plugin, release)| wanted.listed.get(plugin) != Some(release))
+    }
+
+    /// The names that the edit in progress added or removed.
+    pub fn unproven_names(&self) -> BTreeSet<String> {
+        self.pending
+            .as_ref()
+            .map(|edit| &edit.added | &edit.removed)
+            .unwrap_or_default()
+    }
+
+    /// Resets the state if `tree` has another master than the recorded one. Keeps the pending edit
+    /// and the migrations, because files and the database outlive processes.
+    fn reset_if_new_master(&mut self, tree: &ProcessTree, initial_link_dir: Option<PathBuf>) {
+        let boot = process::boot_id();
+        if self.boot != boot || self.master != Some(tree.master) {
+            let loads = vec![Load {
+                link_dir: initial_link_dir,
+                sent: BEFORE_ANY_RELOAD,
+                proven: Some(BEFORE_ANY_RELOAD),
+            }];
+            // After a restart by the agent, the new master has the same template.
+            let template = if self.restarting {
+                self.template.take()
+            } else {
+                None
+            };
+            *self = Self {
+                boot,
+                master: Some(tree.master),
+                loads,
+                pending: self.pending.take(),
+                migrating: self.migrating,
+                template,
+                ..Self::default()
+            };
+        }
+    }
+
+    /// Whether Kong is down because a restart by the agent did not finish. Only valid while no Kong
+    /// runs.
+    pub fn stopped_by_us(&self) -> bool {
+        self.restarting && self.boot == process::boot_id()
+    }
+
+    /// When the agent last sent this master a HUP, in ticks since boot.
+    pub fn last_reload_ticks(&self, tree: &ProcessTree) -> Option<u64> {
+        self.loads
+            .last()
+            .map(|load| load.sent)
+            .filter(|sent| *sent != BEFORE_ANY_RELOAD && self.master == Some(tree.master))
+    }
+
+    /// The log of this master's latest reload, or of its start.
+    pub fn log_of(&self, tree: &ProcessTree) -> ErrorLog {
+        if self.master == Some(tree.master) {
+            ErrorLog::from_marks(&self.log).ignoring(self.replaced.clone())
+        } else {
+            ErrorLog::from_marks(&self.start_log)
+        }
+    }
+
+    /// The template of the last reload or restart, unless others have started Kong since.
+    pub fn template(self, tree: Option<&ProcessTree>) -> Option<PathBuf> {
+        let is_current =
+            self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master));
+        if is_current { self.template } else { None }
+    }
+
+    /// Whether all workers that take new connections were proven to match `wanted`.
+    pub fn covers(&self, wanted: &WantedPlugins, tree: &ProcessTree) -> bool {
+        self.proof_of(tree)
+            .is_some_and(|proof| proof.wanted == *wanted)
+    }
+
+    /// The release of a plugin that this master was last proven to have loaded from `link_dir`.
+    /// Workers that replaced dead ones since then have loaded the same.
+    pub fn loaded_release(
+        &self,
+        plugin: &PluginName,
+        link_dir: Option<&Path>,
+        tree: &ProcessTree,
+    ) -> Option<Digest> {
+        let proven = &self.proof.as_ref()?.wanted;
+        if self.master != Some(tree.master) || proven.link_dir.as_deref() != link_dir {
+            return None;
+        }
+        proven.listed.get(plugin).map(|release| release.digest)
+    }
+
+    /// The last proof, if it covers all workers that take new connections.
+    pub fn proof_of(&self, tree: &ProcessTree) -> Option<&Proof> {
+        if self.master != Some(tree.master) {
+            return None;
+        }
+        let proof = self.proof.as_ref()?;
+        tree.serving()
+            .all(|worker| proof.workers.contains(&worker))
+            .then_some(proof)
+    }
+
+    /// The link directories that the workers of `tree` may have loaded.
+    fn link_dirs_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
+        let mut link_dirs = BTreeSet::new();
+        for worker in &tree.workers {
+            match &self.proof {
+                Some(proof) if proof.workers.contains(&worker.id) => {
+                    link_dirs.extend(proof.wanted.link_dir.clone());
+                }
+                _ => link_dirs.extend(self.possible_link_dirs_at(worker.id.started)),
+            }
+        }
+        link_dirs
+    }
+
+    /// The link directories that a worker may have loaded if it started at the tick `started`: the
+    /// last one that was proven by then, and those of the reloads between that proof and the start.
+    /// The master may have accepted or rejected each of these reloads.
+    fn possible_link_dirs_at(&self, started: u64) -> Vec<PathBuf> {
+        let last_proven = self
+            .loads
+            .iter()
+            .rposition(|load| load.proven.is_some_and(|at| at <= started))
+            .unwrap_or(0);
+        self.loads
+            .iter()
+            .skip(last_proven)
+            .take_while(|load| load.sent <= started)
+            .filter_map(|load| load.link_dir.clone())
+            .collect()
+    }
+}
+
+/// [`AdapterState`] in a file that is replaced as a whole.
+#[derive(Debug)]
+pub struct AdapterStateFile {
+    path: PathBuf,
+    /// The path of the agent's copy of `.kong_env`, the settings that `kong prepare` has rendered.
+    pub prepared: PathBuf,
+    state: Mutex<AdapterState>,
+}
+
+impl AdapterStateFile {
+    /// Reads the record. Starts an empty one if it cannot be read.
+    pub fn open(state_dir: &Path) -> Self {
+        let path = state_dir.join("kong.json");
+        let state = guarded::read(&path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
+        Self {
+            path,
+            prepared: state_dir.join("kong_env"),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Copies `kong.json` between the state directories of two agents of the same Kong. The second
+    /// agent then needs no reload for its first proof.
+    pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
+        match guarded::read(Self::open(from).path) {
+            Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Keeps a copy of `.kong_env`, which is deleted and written anew by every `prepare`.
+    pub fn keep_prepared(&self, path: &Path) -> Result<(), Failure> {
+        let Some(bytes) = self.read_if_not_copied(path) else {
+            return Ok(());
+        };
+        replace(KEEP_PREPARED_STEP, &self.prepared, &bytes)
+            .map_err(|error| not_written(&self.prepared, &error))
+    }
+
+    /// The content of `.kong_env`, unless it is empty or already copied.
+    fn read_if_not_copied(&self, path: &Path) -> Option<Vec<u8>> {
+        let bytes = guarded::read(path).ok().filter(|bytes| !bytes.is_empty())?;
+        (guarded::read(&self.prepared).ok().as_ref() != Some(&bytes)).then_some(bytes)
+    }
+
+    pub fn snapshot(&self) -> AdapterState {
+        self.state.lock().clone()
+    }
+
+    /// Link directories that running workers may still read from. If the state is not about this
+    /// master, old workers may read from any in the directory `links_root`.
+    pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
+        let state = self.state.lock();
+        if state.boot == process::boot_id() && state.master == Some(tree.master) {
+            return state.link_dirs_of(tree);
+        }
+        // A master that was never reloaded has one worker set, with what was prepared at its start.
+        if tree.draining().next().is_none() {
+            return BTreeSet::new();
+        }
+        fs::read_dir(links_root)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    /// Records an edit of kong.conf before it is made, and saves the two files that will be
+    /// overwritten:
+    ///
+    /// - `backup` is the path for a copy of kong.conf, and its text before the edit.
+    /// - `prepared` is the path of Kong's `.kong_env`.
+    pub fn record_intent(
+        &self,
+        pending: PendingEdit,
+        backup: Option<(&Path, &[u8])>,
+        prepared: Option<&Path>,
+    ) -> Result<(), Failure> {
+        let new_copy = prepared.and_then(|path| self.read_if_not_copied(path));
+        let backup = backup.map(|(path, bytes)| Replacement {
+            step: "conf.backup",
+            path,
+            bytes,
+        });
+        let prepared = new_copy.as_deref().map(|bytes| Replacement {
+            step: KEEP_PREPARED_STEP,
+            path: &self.prepared,
+            bytes,
+        });
+        let other_files: Vec<Replacement> = backup.into_iter().chain(prepared).collect();
+        self.update_with_files("kong.intend", &other_files, |state| {
+            let edit = state.pending.get_or_insert_default();
+            edit.added.extend(pending.added);
+            edit.removed.extend(pending.removed);
+            edit.master = pending.master;
+        })
+    }
+
+    /// Records a HUP before it is sent, and forgets the last proof. The reload takes Kong from the
+    /// link directory `before` to `link_dir`. `log` marks where the error logs end now.
+    pub fn record_reload(
+        &self,
+        tree: &ProcessTree,
+        before: Option<PathBuf>,
+        link_dir: Option<PathBuf>,
+        log: Vec<LogMark>,
+        template: Option<&Path>,
+    ) -> Result<(), Failure> {
+        self.update("kong.sending", |state| {
+            state.reset_if_new_master(tree, before);
+            state.loads.push(Load {
+                link_dir,
+                sent: process::ticks_now(),
+                proven: None,
+            });
+            if state.loads.len() > MAX_LOADS {
+                state.loads.remove(0);
+            }
+            state.log = log;
+            state.replaced = process::descendants(tree.master.pid).into_iter().collect();
+            state.template = template.map(Path::to_owned);
+            state.proof = None;
+        })
+    }
+
+    /// Records where the logs end while Kong is down, so that the proof of its next start reads
+    /// only newer lines.
+    pub fn record_log_ends(&self, log: Vec<LogMark>) -> Result<(), Failure> {
+        self.update("kong.awaiting-start", |state| state.start_log = log)
+    }
+
+    /// Records a restart of Kong before it begins.
+    pub fn record_restart(&self) -> Result<(), Failure> {
+        self.update("kong.restarting", |state| {
+            let boot = process::boot_id();
+            if state.boot != boot {
+                let pending = state.pending.take();
+                let migrating = state.migrating;
+                *state = AdapterState {
+                    boot,
+                    pending,
+                    migrating,
+                    ..AdapterState::default()
+                };
+            }
+            state.restarting = true;
+        })
+    }
+
+    /// Records that the running workers are proven to match `wanted`.
+    pub fn record_proof(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let proof = Proof {
+            wanted: wanted.clone(),
+            workers: tree.serving().collect(),
+        };
+        let state = self.snapshot();
+        let is_recorded =
+            state.proof.as_ref() == Some(&proof) && state.pending.is_none() && !state.restarting;
+        if is_recorded {
+            return Ok(());
+        }
+
+        self.update("kong.proven", |state| {
+            state.reset_if_new_master(tree, wanted.link_dir.clone());
+            state.proof = Some(proof);
+            state.restarting = false;
+            state.pending = None;
+            if let Some(load) = state
+                .loads
+                .last_mut()
+                .filter(|load| load.link_dir == wanted.link_dir)
+            {
+                load.proven.get_or_insert_with(process::ticks_now);
+            }
+        })
+    }
+
+    /// Records that the edit in progress was undone before the running Kong changed.
+    pub fn clear_pending_edit(&self) -> Result<(), Failure> {
+        self.update("kong.taken-back", |state| state.pending = None)
+    }
+
+    /// Records that migrations are about to begin on this node, or that they are finished.
+    pub fn set_migrating(&self, migrating: bool) -> Result<(), Failure> {
+        self.update("kong.migrating", |state| state.migrating = migrating)
+    }
+
+    fn update(
+        &self,
+        step: &'static str,
+        update: impl FnOnce(&mut AdapterState),
+    ) -> Result<(), Failure> {
+        self.update_with_files(step, &[], update)
+    }
+
+    /// Changes the state, and writes it together with the files in `other_files`.
+    fn update_with_files(
+        &self,
+        step: &'static str,
+        other_files: &[Replacement<'_>],
+        update: impl FnOnce(&mut AdapterState),
+    ) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        update(&mut state);
+        let bytes = serde_json::to_vec(&*state).unwrap_or_default();
+        let state_file = Replacement {
+            step,
+            path: &self.path,
+            bytes: &bytes,
+        };
+        replace_all(&[&[state_file], other_files].concat())
+            .map_err(|error| not_written(&self.path, &error))
+    }
+}
+
+fn not_written(path: &Path, error: &io::Error) -> Failure {
+    let code = if error.kind() == io::ErrorKind::StorageFull {
+        Code::DISK_FULL
+    } else {
+        Code::STATE_NOT_WRITTEN
+    };
+    Failure::new(
+        code,
+        format!("{} could not be written ({error})", path.display()),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_kong::process::Worker;
+    use kctl_shared::spec::ReleaseRef;
+
+    use super::*;
+
+    fn serving(pid: i32, started: u64) -> Worker {
+        Worker {
+            id: ProcessId { pid, started },
+            draining: false,
+        }
+    }
+
+    fn draining(pid: i32, started: u64) -> Worker {
+        Worker {
+            draining: true,
+            ..serving(pid, started)
+        }
+    }
+
+    /// A master with these workers.
+    fn tree(workers: &[Worker]) -> ProcessTree {
+        ProcessTree {
+            master: ProcessId { pid: 1, started: 5 },
+            rights: kctl_host::rights::Rights::own(),
+            stopped: false,
+            workers: workers.to_vec(),
+            starting: 0,
+        }
+    }
+
+    #[test]
+    fn old_workers_keep_every_link_dir_that_they_may_have_loaded() {
+        let load = |n: u64, sent, proven| Load {
+            link_dir: Some(format!("/g/{n}").into()),
+            sent,
+            proven,
+        };
+        // Four link directories, each with the ticks of its HUP and its proof. The third failed.
+        let state = AdapterState {
+            loads: vec![
+                load(1, 0, Some(0)),
+                load(2, 100, Some(110)),
+                load(3, 200, None),
+                load(4, 300, Some(310)),
+            ],
+            ..AdapterState::default()
+        };
+        let for_worker_started_at = |started| state.link_dirs_of(&tree(&[draining(2, started)]));
+        let link_dirs = |list: &[u64]| {
+            list.iter()
+                .map(|n| PathBuf::from(format!("/g/{n}")))
+                .collect::<BTreeSet<_>>()
+        };
+        // A worker that started after an unproven HUP may have the old or the new directory.
+        assert_eq!(for_worker_started_at(50), link_dirs(&[1]));
+        assert_eq!(for_worker_started_at(105), link_dirs(&[1, 2]));
+        assert_eq!(for_worker_started_at(150), link_dirs(&[2]));
+        assert_eq!(for_worker_started_at(250), link_dirs(&[2, 3]));
+        assert_eq!(for_worker_started_at(400), link_dirs(&[4]));
+    }
+
+    #[test]
+    fn a_proof_covers_only_the_workers_in_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = AdapterStateFile::open(dir.path());
+        let first = tree(&[serving(2, 50), serving(3, 50)]);
+        let wanted = WantedPlugins::default();
+        let pending = PendingEdit {
+            added: BTreeSet::from(["a".into()]),
+            ..PendingEdit::default()
+        };
+        record.record_intent(pending, None, None).unwrap();
+        record
+            .record_reload(&first, None, None, Vec::new(), None)
+            .unwrap();
+        record.record_proof(&first, &wanted).unwrap();
+
+        let state = AdapterStateFile::open(dir.path()).snapshot();
+        assert_eq!(state.pending, None);
+        assert!(state.covers(&wanted, &first));
+        // A draining worker does not matter, but a new process with a known pid does.
+        assert!(state.covers(&wanted, &tree(&[serving(3, 50), draining(9, 10)])));
+        assert!(!state.covers(&wanted, &tree(&[serving(3, 51)])));
+        assert!(!state.covers(
+            &WantedPlugins {
+                link_dir: Some("/g/1".into()),
+                ..wanted
+            },
+            &first
+        ));
+    }
+
+    #[test]
+    fn loaded_releases_are_known_until_the_next_reload() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = AdapterStateFile::open(dir.path());
+        let tree = tree(&[serving(2, 50)]);
+        let plugin = PluginName::parse("hello").unwrap();
+        let digest = Digest::of(b"1");
+        let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();
+        let wanted = WantedPlugins {
+            listed,
+            ..WantedPlugins::default()
+        };
+        record
+            .record_reload(&tree, None, None, Vec::new(), None)
+            .unwrap();
+        record.record_proof(&tree, &wanted).unwrap();
+        assert_eq!(
+            record.snapshot().loaded_release(&plugin, None, &tree),
+            Some(digest)
+        );
+        assert_eq!(
+            record
+                .snapshot()
+                .loaded_release(&plugin, Some(Path::new("/g/2")), &tree),
+            None
+        );
+        record
+            .record_reload(&tree, None, None, Vec::new(), None)
+            .unwrap();
+        assert_eq!(record.snapshot().loaded_release(&plugin, None, &tree), None);
+    }
+}

@@ -1,0 +1,42 @@
+//! Creates the clients for the Admin API and the Status API of the node's Kong.
+//!
+//! Their addresses come from the *prepared* configuration, which `kong prepare` has rendered.
+
+use kctl_kong::admin_api::AdminApi;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+impl Kong {
+    pub(crate) fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
+            .map(|api| api.recording_in(&self.database_outage))
+    }
+
+    pub(crate) fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        AdminApi::status(prepared, &self.config.credentials, self.limits.http)
+            .map(|api| api.recording_in(&self.database_outage))
+    }
+
+    /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
+    pub(crate) async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
+        for api in [self.admin_api(prepared), self.status_api(prepared)]
+            .into_iter()
+            .flatten()
+        {
+            api.check_certificates().await?;
+        }
+        Ok(())
+    }
+
+    /// The Admin API, or an error where there is none.
+    pub(crate) fn entities_api(&self) -> Result<AdminApi, Failure> {
+        let prepared = self.read_prepared_cached()?;
+        self.admin_api(&prepared).ok_or_else(|| {
+            let message = "this node has no Admin API that the agent can use (admin_listen)";
+            Failure::new(Code::NO_ADMIN_API, message)
+        })
+    }
+}

@@ -1,0 +1,208 @@
+//! Implements [`Changes`], through which the agent's main loop changes Kong's plugins.
+//!
+//! A change passes through these modules:
+//!
+//! - `scratch_setup` runs the *preflight*: a test of the new plugins in a temporary prefix.
+//! - `rehearse` compares the former and the new release there, on the same requests.
+//! - `enact` checks the node, edits kong.conf, and rolls back after a failure.
+//! - `reload` makes Kong load the edited file.
+//! - `prove` runs the *proof*: a check that Kong's new workers run the wanted releases.
+//!
+//! If Kong is down, `next_start` writes the change for Kong's next start instead. The other modules
+//! each handle one special case.
+//!
+//! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
+//! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
+//! reports no failure that the shutdown has caused.
+
+pub(crate) mod boot_check;
+mod broken_workers;
+mod conf_files;
+mod database;
+mod dropped_values;
+mod enact;
+mod fast_prepare;
+pub(crate) mod migrate;
+mod next_start;
+pub(crate) mod nginx_test;
+pub(crate) mod preconditions;
+pub(crate) mod prove;
+mod rehearse;
+mod reload;
+mod render;
+mod restart;
+mod schema_change;
+mod scratch_setup;
+mod self_contained;
+pub(crate) mod servers;
+mod without_spec;
+
+use async_trait::async_trait;
+use kctl_agent_core::gateway::{
+    Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, Rehearsal,
+    RehearsalReports,
+};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::logs::error_log::ErrorLog;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, PreflightCheck};
+
+use crate::Kong;
+
+#[async_trait]
+impl Changes for Kong {
+    async fn preflight(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure> {
+        self.unless_stopping(self.run_preflight(wanted, mode, plugins).await)
+            .await
+    }
+
+    async fn preflight_with_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
+        let result = self
+            .run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal)
+            .await;
+        self.unless_stopping(result).await
+    }
+
+    async fn preflight_start(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugin: &PluginName,
+    ) -> Result<PreflightCheck, Failure> {
+        self.preflight_for_next_start(wanted, plugin, mode)
+            .await
+            .map(|start| start.check)
+    }
+
+    /// Writes the change of `plugin` for the next start of a Kong that is down.
+    async fn arrange_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        let prepared = self.read_prepared().ok();
+        self.set_up_servers(wanted).await?;
+
+        // A plugin that is added or upgraded needs a test and its migrations. A removal does not.
+        if wanted.listed.contains_key(plugin) {
+            self.test_and_migrate_for_next_start(wanted, plugin).await?;
+        }
+
+        // The proof of the next start must not read the errors of earlier starts.
+        let logs = prepared
+            .map(|prepared| prepared.error_logs(self.prefix()))
+            .unwrap_or_default();
+        self.state_file
+            .record_log_ends(ErrorLog::from_now(&logs).marks())?;
+
+        // kctl's first change on a node warns if the agent cannot see how Kong is started. Until
+        // that change, kong.conf does not name kctl's directory of links to releases.
+        let (_, link_dir) = self.read_configured_plugins()?;
+        let is_first_change = link_dir.is_none();
+        let running_processes = None;
+        self.record_start_visibility(is_first_change, running_processes);
+        self.configure_next_start(wanted).await.map(drop)
+    }
+
+    /// Makes the running Kong load `wanted`.
+    async fn enact(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        intent: &Intent,
+        progress: Progress<'_>,
+    ) -> Result<(), EnactError> {
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await.map_err(EnactError::Refused)?;
+
+        // Read two things while the old release still runs:
+        // - The configured values for which the new release has no field.
+        // - The configuration that each data plane runs, because a new schema changes the entities
+        //   that data planes receive. The change continues even if this request fails.
+        let record_planes = tokio::time::timeout(
+            self.optional_request_timeout(intent.purpose),
+            self.record_data_planes(),
+        );
+        let (dropped, _planes_result) = tokio::join!(
+            self.find_dropped_values(wanted, before, intent),
+            record_planes
+        );
+
+        let result = self
+            .change_plugins_locked(wanted, before, intent.purpose, progress)
+            .await;
+        self.unless_stopping(result).await?;
+
+        self.report_dropped(intent, dropped);
+        self.learn_running_schemas().await;
+        Ok(())
+    }
+
+    async fn maintain_servers(&self) {
+        self.keep_or_remove_servers().await;
+    }
+
+    fn give_up_proof(&self) {
+        self.proof_given_up.notify_waiters();
+    }
+
+    async fn roll_back(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
+        self.roll_back_locked(before, progress).await
+    }
+
+    async fn finish_migrations(&self) -> Result<(), Failure> {
+        // A change in progress may bring migrations that this request is not about. Skip it; the
+        // leader asks again.
+        let Ok(_change_guard) = self.change_lock.try_lock() else {
+            return Ok(());
+        };
+        self.finish_migrations_if_due().await
+    }
+}
+
+impl Kong {
+    /// Tests and migrates `plugin` while Kong is down. If another problem will still keep Kong from
+    /// starting, records that problem for the node's status.
+    async fn test_and_migrate_for_next_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        let start = self
+            .preflight_for_next_start(wanted, plugin, Preflight::Parse)
+            .await?;
+        let cli = self.cli(None)?;
+        let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        let migration = self
+            .migrate_up(&[plugin], &edited, &cli, &start.environment)
+            .await;
+
+        let obstacle = match migration {
+            Ok(()) => start.other_plugins_failure,
+            // The user has to run the migrations by hand. Install the release anyway, because `kong
+            // migrations` may need it.
+            Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
+            Err(failure) => return Err(failure),
+        };
+        *self.notices.start_obstacle.lock() = obstacle;
+        Ok(())
+    }
+}

@@ -1,0 +1,98 @@
+//! Tests a list of plugins for the boot gate, which runs before Kong starts.
+//!
+//! If the test fails, it is repeated with only Kong's bundled plugins. The list counts as rejected
+//! only if that second test passes.
+
+use std::time::Duration;
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_kong::environment::Environment;
+use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+/// Half of the time after which systemd fails the gate's unit, and with it Kong's.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[derive(Debug)]
+pub enum LoadVerdict {
+    Loads,
+    /// Kong passes the same test without the plugins.
+    Rejected(Failure),
+    /// The test says nothing about the plugins.
+    Untested(Failure),
+}
+
+impl Kong {
+    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it
+    /// uses only the settings that kong.conf does not have. Those came from Kong's start
+    /// environment, like `start_variables`.
+    pub async fn test_load(
+        &self,
+        wanted: &WantedPlugins,
+        start_variables: &Environment,
+    ) -> LoadVerdict {
+        match tokio::time::timeout(TIMEOUT, Box::pin(self.judge_load(wanted, start_variables)))
+            .await
+        {
+            Ok(Ok(verdict)) => verdict,
+            Ok(Err(failure)) => LoadVerdict::Untested(failure),
+            Err(_) => {
+                let message = format!("the test did not end within {TIMEOUT:?}");
+                LoadVerdict::Untested(Failure::new(Code::KONG_HANGS, message))
+            }
+        }
+    }
+
+    /// An error means that the test says nothing about the plugins.
+    async fn judge_load(
+        &self,
+        wanted: &WantedPlugins,
+        start_variables: &Environment,
+    ) -> Result<LoadVerdict, Failure> {
+        let dialect = self.detect_version().await?;
+        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        if dialect.preflight_support == PreflightSupport::None {
+            return Ok(LoadVerdict::Loads);
+        }
+        let cli = self.cli(None)?;
+        let directory = self.working_dir();
+
+        let result = match self
+            .next_start_environment(&cli, &conf, wanted, start_variables)
+            .await
+        {
+            Ok(environment) => {
+                let runner =
+                    self.preflight_runner(&cli, &environment, &directory, Preflight::Parse);
+                runner.test_change(&edited, &conf.text).await
+            }
+            Err(failure) => Err(failure),
+        };
+        let failure = match result {
+            Ok(_) => return Ok(LoadVerdict::Loads),
+            Err(failure) if is_inconclusive(&failure.code) => return Err(failure),
+            Err(failure) => failure,
+        };
+
+        // Blame the plugins only if Kong starts without them.
+        let no_plugins = WantedPlugins::default();
+        let mut environment = self
+            .next_start_environment(&cli, &conf, &no_plugins, start_variables)
+            .await?;
+        environment.insert("KONG_PLUGINS".into(), "bundled".into());
+        environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
+        let bundled_only = PreflightRunner {
+            always_boot: true,
+            ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
+        };
+        bundled_only
+            .test_conf(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
+            .await?;
+        Ok(LoadVerdict::Rejected(failure))
+    }
+}

@@ -1,0 +1,100 @@
+//! Lets a change go on when a release has made Kong's workers crash or hang.
+//!
+//! Such workers may never answer the requests that come before a reload, so the agent stops waiting
+//! for them. It does so only if the traffic samples have shown a recent crash or stall. A frozen
+//! database also delays `/status`, but then the workers still answer other requests, and a reload
+//! must wait for the database.
+
+use std::time::Duration;
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use tokio::time::Instant;
+
+use crate::Kong;
+
+/// A crash or a stall counts for so long.
+const RECENT_WINDOW: Duration = Duration::from_secs(5);
+/// A worker that does not hang answers the simplest request within this time.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn is_recent(moment: Option<Instant>) -> bool {
+    moment.is_some_and(|at| at.elapsed() < RECENT_WINDOW)
+}
+
+impl Kong {
+    pub(super) fn has_crashes(&self) -> bool {
+        is_recent(self.sampler.lock().crashed_at)
+    }
+
+    pub(crate) fn has_broken_workers(&self) -> bool {
+        self.has_crashes() || is_recent(self.gauges.lock().stalled_at)
+    }
+
+    /// The result of requests to Kong's APIs; `None` as soon as its workers are known not to
+    /// answer.
+    pub(crate) async fn unless_unresponsive<T>(
+        &self,
+        prepared: &KongEnv,
+        requests: impl Future<Output = T>,
+    ) -> Option<T> {
+        // Requests are idempotent, so they can be dropped.
+        tokio::select! {
+            biased;
+            answer = requests => Some(answer),
+            () = self.wait_until_unresponsive(prepared) => None,
+        }
+    }
+
+    /// Returns once the workers are known not to answer. Never returns while they are healthy.
+    async fn wait_until_unresponsive(&self, prepared: &KongEnv) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if !self.has_broken_workers() {
+                continue;
+            }
+            let Some(api) = self
+                .status_api(prepared)
+                .or_else(|| self.admin_api(prepared))
+            else {
+                continue;
+            };
+
+            if is_recent(self.gauges.lock().hung_at) {
+                return;
+            }
+            if tokio::time::timeout(ANSWER_TIMEOUT, api.is_answering()).await != Ok(true) {
+                self.gauges.lock().hung_at = Some(Instant::now());
+                return;
+            }
+        }
+    }
+
+    /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
+    /// workers do not answer.
+    pub(super) async fn check_if_responsive(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+        checks: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let keeps_all_plugins = prepared
+            .plugins()
+            .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
+        if !keeps_all_plugins {
+            // Kong may still use the plugin that the reload drops, so the checks must pass.
+            return checks.await;
+        }
+        match self.unless_unresponsive(prepared, checks).await {
+            Some(Err(failure))
+                if failure.code == Code::ADMIN_API_UNREACHABLE && self.has_crashes() =>
+            {
+                Ok(())
+            }
+            Some(result) => result,
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Writes a change to Kong's files: edits kong.conf, and runs `kong prepare`.
+//!
+//! Neither step affects the running workers. Both first save what they overwrite, so that the agent
+//! can recover from a crash in between.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kctl_conf_editor::dialect::ReloadMethod;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_host::durable;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+use crate::adapter_state::PendingEdit;
+
+/// How often an edit of kong.conf is tried while another program writes the file.
+const EDIT_TRIES: usize = 3;
+
+impl Kong {
+    /// The current kong.conf, and its text with `change` applied.
+    pub(super) fn read_and_edit_conf(
+        &self,
+        change: &ConfChange,
+    ) -> Result<(ConfFile, Vec<u8>), Failure> {
+        let conf = self.read_conf()?;
+        let edited = self.apply_change(&conf, change)?;
+        Ok((conf, edited))
+    }
+
+    /// Applies the change to the current kong.conf. Reads the file again and retries if another
+    /// program has written it in between.
+    pub(super) fn write_conf(&self, change: &ConfChange) -> Result<(), Failure> {
+        for attempt in 1.. {
+            let (conf, edited) = self.read_and_edit_conf(change)?;
+            if edited == conf.text && !conf.is_new {
+                return Ok(());
+            }
+
+            // Record the edit and the backup before replacing the file, so that both survive a
+            // crash in between.
+            self.record_pending_edit(&conf, &edited)?;
+            match conf.replace(&edited) {
+                Ok(()) => return Ok(()),
+                Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves what a rollback needs: the plugin names that the edit adds and removes, a backup of
+    /// kong.conf, and a copy of the output of the last `kong prepare`.
+    fn record_pending_edit(&self, conf: &ConfFile, edited: &[u8]) -> Result<(), Failure> {
+        let old_names = BTreeSet::from_iter(self.parse_plugin_names(&conf.text)?);
+        let new_names = BTreeSet::from_iter(self.parse_plugin_names(edited)?);
+        let pending = PendingEdit {
+            added: new_names.difference(&old_names).cloned().collect(),
+            removed: old_names.difference(&new_names).cloned().collect(),
+            master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
+        };
+
+        let backup_dir = self.config.state_dir.join("backup");
+        let backup_path = conf
+            .plan_backup(&backup_dir)
+            .map_err(|error| conf.write_failure(&error))?;
+        let backup = backup_path.as_deref().map(|path| (path, &*conf.text));
+        let prepared =
+            (self.dialect().reload_method != ReloadMethod::Restart).then(|| self.prepared_path());
+        self.state_file
+            .record_intent(pending, backup, prepared.as_deref())
+    }
+
+    /// The file to which `kong prepare` writes the effective settings: `.kong_env` in the prefix.
+    pub(super) fn prepared_path(&self) -> PathBuf {
+        KongEnv::path(self.prefix(), &self.dialect())
+    }
+
+    /// The plugins that the text of a kong.conf lists.
+    pub(super) fn parse_plugin_names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
+        NodeConf::parse(text, self.dialect().grammar)?.plugins()
+    }
+
+    /// Runs `kong prepare`, unless this Kong is too old to have the command.
+    pub(super) async fn prepare(
+        &self,
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        if self.dialect().reload_method == ReloadMethod::Restart {
+            return Ok(());
+        }
+        // Kong deletes the old `.kong_env` before it writes the new one.
+        self.state_file.keep_prepared(&self.prepared_path())?;
+        let conf = self.config.conf.to_string_lossy();
+        let prefix = self.prefix().to_string_lossy();
+        fault_point("kong.prepare", "before")?;
+        let output = cli
+            .run(
+                &["prepare", "-c", &conf, "-p", &prefix],
+                environment,
+                self.limits.command,
+            )
+            .await?;
+        fault_point("kong.prepare", "done")?;
+        if output.succeeded() {
+            Ok(())
+        } else {
+            Err(Failure::new(Code::PREPARE_FAILED, output.failure_reason()))
+        }
+    }
+}
+
+/// Marks a point around one of Kong's commands at which tests can inject a fault; see
+/// [`durable::STEPS`].
+pub(super) fn fault_point(step: &'static str, point: &'static str) -> Result<(), Failure> {
+    durable::fault_point(step, point)
+        .map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
+}

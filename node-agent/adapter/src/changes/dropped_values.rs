@@ -1,0 +1,214 @@
+//! Finds the values that a change of release takes out of effect, to show them to the user.
+//!
+//! A value is *dropped* if the new release's schema has no field for it. It stays in the database,
+//! but Kong no longer shows it. The agent records the paths of such *hidden* fields, so that the
+//! preflight of a later release that has them again does not report them as missing.
+//!
+//! The *preflight* tests a release against the plugin's *entities*, its configurations in Kong,
+//! before the running Kong gets it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kctl_agent_core::gateway::Intent;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::durable::read_json;
+use kctl_kong::entities::config_cache;
+use kctl_kong::scratch::preflight::HiddenFields;
+use kctl_kong_config::fit::{Loss, find_losses, loses_fields};
+use kctl_kong_config::schema::Schema;
+use kctl_net::tls::write_private;
+use kctl_shared::configs::DroppedValues;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, Purpose};
+use serde_json::Value;
+
+use crate::Kong;
+
+/// A report names at most this many values.
+const MAX_NAMED: usize = 10;
+/// A report shortens each value to this length, because it may be a whole certificate or script.
+const SHOWN_CHARS: usize = 80;
+/// The time limit for optional requests in a *rescue*: an urgent return to the previous release,
+/// which may end harm to clients.
+const RESCUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The values that one plugin loses.
+#[derive(Default)]
+struct Summary {
+    /// Descriptions of the first few. Defaults come last.
+    first: Vec<String>,
+    count: u64,
+}
+
+impl Kong {
+    /// The time limit for a request to Kong that a change can do without. Except in a rescue, it is
+    /// as long as the limit for verifying a reload.
+    pub(super) fn optional_request_timeout(&self, purpose: Purpose) -> Duration {
+        if purpose == Purpose::Rescue {
+            RESCUE_TIMEOUT
+        } else {
+            self.limits.proof
+        }
+    }
+
+    /// Lists the values that each plugin in `intent` loses when Kong goes from the releases in
+    /// `before` to those in `wanted`, and saves their paths as hidden fields. Call it before the
+    /// reload, while Kong still shows them.
+    pub(super) async fn find_dropped_values(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        intent: &Intent,
+    ) -> Vec<DroppedValues> {
+        let mut reports = Vec::new();
+        for (plugin, operation) in &intent.operations {
+            // Only an upgrade or a downgrade between two known schemas can be compared.
+            let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else {
+                continue;
+            };
+            let old_schema = self.schemas().get(&old.digest);
+            let new_schema = self.schemas().get(&new.digest);
+            let Some((mut old_schema, new_schema)) = old_schema.zip(new_schema) else {
+                continue;
+            };
+            if !loses_fields(&old_schema.config, &new_schema.config) {
+                continue;
+            }
+
+            // The report must also mask the fields that users have marked as secret.
+            if let Some(secrets) = intent.secrets.get(plugin.as_str()) {
+                old_schema.secrets.extend(secrets.iter().cloned());
+            }
+            let listing = tokio::time::timeout(
+                self.optional_request_timeout(intent.purpose),
+                self.record_and_summarize_losses(plugin, &old_schema, &new_schema),
+            );
+            let Summary { first, count } = match listing.await {
+                Ok(Ok(summary)) if summary.count == 0 => continue,
+                Ok(Ok(summary)) => summary,
+                // Kong did not answer. A report with a count of 0 says that unknown values may be
+                // dropped.
+                _ => Summary::default(),
+            };
+            reports.push(DroppedValues {
+                plugin: plugin.to_string(),
+                operation: operation.clone(),
+                version: new.version.clone(),
+                first,
+                count,
+            });
+        }
+        reports
+    }
+
+    /// Replaces what the node reports about the changed plugins.
+    pub(super) fn report_dropped(&self, intent: &Intent, reports: Vec<DroppedValues>) {
+        let mut reported = self.notices.dropped_values.lock();
+        reported.retain(|values| {
+            intent
+                .operations
+                .keys()
+                .all(|plugin| plugin.as_str() != values.plugin)
+        });
+        reported.extend(reports);
+    }
+
+    fn hidden_path(&self, plugin: &PluginName) -> PathBuf {
+        self.config.state_dir.join(format!("hidden-{plugin}.json"))
+    }
+
+    /// Reads which fields earlier changes of the plugin have hidden, by the id of the entity.
+    pub(super) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
+        read_json(&self.hidden_path(plugin)).unwrap_or_default()
+    }
+
+    fn save_hidden_fields(&self, plugin: &PluginName, hidden: &HiddenFields) {
+        let json = serde_json::to_vec(hidden).unwrap_or_default();
+        if let Err(error) = write_private(&self.hidden_path(plugin), &json) {
+            tracing::warn!(%plugin, %error, "cannot record which fields are dropped");
+        }
+    }
+
+    /// Saves which fields each entity in `bodies` loses, in addition to those that it lost in
+    /// earlier changes. Returns each new loss with the body of its entity.
+    fn record_hidden_fields<'a>(
+        &self,
+        plugin: &PluginName,
+        bodies: &'a [Value],
+        old_schema: &Schema,
+        new_schema: &Schema,
+    ) -> Vec<(&'a Value, Loss)> {
+        // Build the record anew, so that it forgets deleted entities.
+        let mut hidden_before = self.hidden_fields(plugin);
+        let mut hidden = HiddenFields::new();
+        let mut all_losses = Vec::new();
+        for body in bodies {
+            let Some(config) = body["config"].as_object() else {
+                continue;
+            };
+            let entity_losses = find_losses(old_schema, new_schema, config);
+            let id = body["id"].as_str().unwrap_or_default();
+            let mut paths = hidden_before.remove(id).unwrap_or_default();
+            paths.extend(entity_losses.iter().map(|loss| loss.path.clone()));
+            hidden.insert(id.to_owned(), paths);
+            all_losses.extend(entity_losses.into_iter().map(|loss| (body, loss)));
+        }
+        self.save_hidden_fields(plugin, &hidden);
+        all_losses
+    }
+
+    /// Finds the dropped values in the plugin's entities, and adds them to its hidden fields.
+    async fn record_and_summarize_losses(
+        &self,
+        plugin: &PluginName,
+        old_schema: &Schema,
+        new_schema: &Schema,
+    ) -> Result<Summary, Failure> {
+        let prepared = self.read_prepared()?;
+        let api = self.admin_api(&prepared);
+        let entities = match &api {
+            Some(api) => api.entities(plugin).await?,
+            None => config_cache::entities(self.prefix(), &prepared, plugin.as_str()),
+        };
+        let bodies: Vec<Value> = entities
+            .iter()
+            .filter_map(|entity| serde_json::from_str(&entity.body).ok())
+            .collect();
+
+        let mut all_losses = self.record_hidden_fields(plugin, &bodies, old_schema, new_schema);
+
+        // A data plane has no Admin API to look up the names of routes. It reports nothing, and the
+        // agent on Kong's control plane reports the same entities.
+        let Some(api) = api else {
+            return Ok(Summary::default());
+        };
+        all_losses.sort_by_key(|(_, loss)| loss.is_default);
+
+        let mut lines = Vec::new();
+        for (body, loss) in all_losses.iter().take(MAX_NAMED) {
+            lines.push(format!(
+                "{}: {}",
+                api.scope_of(body).await.describe(),
+                describe(loss)
+            ));
+        }
+        Ok(Summary {
+            first: lines,
+            count: all_losses.len() as u64,
+        })
+    }
+}
+
+fn describe(loss: &Loss) -> String {
+    let mut value = loss.value.to_string();
+    if let Some((end, _)) = value.char_indices().nth(SHOWN_CHARS) {
+        value.replace_range(end.., "…");
+    }
+    let note = if loss.is_default {
+        " (the default)"
+    } else {
+        ""
+    };
+    format!("{} = {value}{note}", loss.path)
+}

@@ -1,0 +1,238 @@
+//! Decides when the database migrations of plugins run. They have two phases:
+//!
+//! - `kong migrations up` adds what a new release needs. Each agent runs it before it edits
+//!   kong.conf. Kong's lock makes sure that only one of them changes the database (invariant I5 in
+//!   ARCHITECTURE.md).
+//! - `kong migrations finish` deletes what only earlier releases needed. The leader asks for it
+//!   after the last node has loaded the new release.
+//!
+//! Between the two, the flag `migrating` is set in the agent's state file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_kong::environment::{Environment, variable};
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::migrations::Migrations;
+use kctl_kong::installation::resolve::{self, resolve};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{ConfigHome, Failure};
+use tokio::time::Instant;
+
+use crate::Kong;
+
+/// Kong finds the list of migrations under either name.
+const MODULES: [&str; 2] = ["migrations", "migrations.init"];
+/// Time until a `finish` that failed is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What earlier attempts found out about the database.
+#[derive(Debug, Default)]
+pub(crate) struct MigrationFacts {
+    /// The fully migrated release that each plugin had before its last change. A rollback to it
+    /// does not ask the database.
+    rollback_targets: BTreeMap<PluginName, Digest>,
+    /// When and why the last `kong migrations finish` failed.
+    finish_failure: Option<(Instant, Failure)>,
+}
+
+impl Kong {
+    /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the
+    /// edited kong.conf.
+    pub(super) async fn migrate(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        conf: &[u8],
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let plugins = self.choose_plugins_and_record_rollback_targets(wanted, before);
+        self.migrate_up(&plugins, conf, cli, environment).await
+    }
+
+    /// Returns the plugins that need `kong migrations up`: those that get another release, unless
+    /// they roll back to a fully migrated one. Records the releases that they leave.
+    fn choose_plugins_and_record_rollback_targets<'a>(
+        &self,
+        wanted: &'a WantedPlugins,
+        before: &WantedPlugins,
+    ) -> Vec<&'a PluginName> {
+        // A release is fully migrated only while no `kong migrations finish` is outstanding.
+        let is_running_fully_migrated = !self.state_file.snapshot().migrating;
+        let mut to_migrate = Vec::new();
+        for (plugin, release) in &wanted.listed {
+            let running = before.listed.get(plugin).map(|release| release.digest);
+            if running == Some(release.digest) {
+                continue;
+            }
+
+            let rollback_targets = &mut self.migration_facts.lock().rollback_targets;
+            let is_rollback = rollback_targets.get(plugin) == Some(&release.digest);
+            if !is_rollback {
+                to_migrate.push(plugin);
+            }
+
+            // The next rollback would return to the release that runs now.
+            if is_running_fully_migrated && let Some(digest) = running {
+                rollback_targets.insert(plugin.clone(), digest);
+            } else {
+                rollback_targets.remove(plugin);
+            }
+        }
+        to_migrate
+    }
+
+    /// Runs `kong migrations up` for those of `plugins` that have migrations.
+    pub(super) async fn migrate_up(
+        &self,
+        plugins: &[&PluginName],
+        conf: &[u8],
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let Some(migrations) = self.plan_migrations(plugins, conf, cli, environment)? else {
+            return Ok(());
+        };
+        self.migration_facts.lock().finish_failure = None;
+        migrations.up(|| self.state_file.set_migrating(true)).await
+    }
+
+    /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
+    /// during an edit of kong.conf, or shortly after a failed attempt.
+    pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
+        let state = self.state_file.snapshot();
+        let failed_recently = self
+            .migration_facts
+            .lock()
+            .finish_failure
+            .as_ref()
+            .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
+        let is_editing_conf = state.pending.is_some();
+        if !state.migrating || is_editing_conf || failed_recently {
+            return Ok(());
+        }
+        let Some(proof) = state.proof else {
+            return Ok(());
+        };
+
+        let result = self.finish(&proof.wanted).await;
+        self.migration_facts.lock().finish_failure = match &result {
+            Ok(_) => None,
+            Err(failure) => Some((Instant::now(), failure.clone())),
+        };
+        let is_finished = result?;
+        if is_finished {
+            self.state_file.set_migrating(false)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
+    async fn finish(&self, running_plugins: &WantedPlugins) -> Result<bool, Failure> {
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared()?;
+        let tree = self.running_processes()?;
+        if conf.conf.link_dir(&self.managed_path) != running_plugins.link_dir {
+            // Another program has edited kong.conf, so the command would migrate other releases
+            // than the running ones.
+            return Ok(false);
+        }
+
+        let cli = self.cli(Some(&tree))?;
+        let environment = self
+            .infer_environment(
+                &cli,
+                &conf.text,
+                &prepared,
+                running_plugins,
+                Some(tree.master),
+            )
+            .await?;
+        let plugins: Vec<_> = running_plugins.listed.keys().collect();
+        match self.plan_migrations(&plugins, &conf.text, &cli, &environment)? {
+            Some(migrations) => migrations.finish().await,
+            None => Ok(true),
+        }
+    }
+
+    /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
+    pub fn has_migrations_to_finish(&self) -> bool {
+        self.state_file.snapshot().migrating && self.migration_facts.lock().finish_failure.is_none()
+    }
+
+    /// Whether a change of Kong or of its database is in progress.
+    pub fn is_changing(&self) -> bool {
+        self.change_lock.try_lock().is_err()
+    }
+
+    /// The warning to report while this node's migrations are not finished.
+    pub fn unfinished_migrations(&self) -> Option<Failure> {
+        if !self.state_file.snapshot().migrating {
+            return None;
+        }
+        let reason = match &self.migration_facts.lock().finish_failure {
+            Some((_, failure)) => failure.message.clone(),
+            None => {
+                "kctl finishes them once every node of the group is proven to run the new release"
+                    .to_owned()
+            }
+        };
+        let message = format!("migrations of plugins are not finished; {reason}");
+        Some(Failure::new(Code::MIGRATIONS_UNFINISHED, message))
+    }
+
+    /// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
+    /// none of `plugins` has migrations.
+    fn plan_migrations<'a>(
+        &'a self,
+        plugins: &[&PluginName],
+        conf: &'a [u8],
+        cli: &'a Cli,
+        environment: &Environment,
+    ) -> Result<Option<Migrations<'a>>, Failure> {
+        let dialect = self.dialect();
+        let directory = self.working_dir();
+        let parsed = NodeConf::parse(conf, dialect.grammar)?;
+        let home = ConfigHome::from_settings(|key| {
+            environment
+                .get(&variable(key))
+                .cloned()
+                .or_else(|| parsed.get(key))
+        });
+        if !dialect.can_list_migrations() || home != ConfigHome::Database {
+            return Ok(None);
+        }
+
+        let path = parsed.get("lua_package_path").unwrap_or_default();
+        let has_migrations = |plugin: &String| {
+            MODULES.iter().any(|part| {
+                resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some()
+            })
+        };
+        let migrations = Migrations {
+            cli,
+            prefix: self.prefix(),
+            conf,
+            environment: resolve::with_absolute_lua_path(
+                environment,
+                conf,
+                dialect.grammar,
+                &directory,
+            ),
+            dialect,
+            limit: self.limits.command,
+            planned: plugins
+                .iter()
+                .map(ToString::to_string)
+                .filter(has_migrations)
+                .collect(),
+        };
+        Ok((!migrations.planned.is_empty()).then_some(migrations))
+    }
+}

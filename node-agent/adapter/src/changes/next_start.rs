@@ -1,0 +1,110 @@
+//! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
+//!
+//! This file has the preflight for such a change. A scratch Kong first starts with the whole list
+//! of plugins. If another plugin may be why that fails, it starts with only the changed one.
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_kong::environment::Environment;
+use kctl_kong::process::start_environment;
+use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, PreflightCheck};
+
+use crate::Kong;
+
+/// The result of a passed preflight for Kong's next start.
+pub(super) struct TestedStart {
+    pub check: PreflightCheck,
+    /// The environment in which the plugin loads.
+    pub environment: Environment,
+    /// Set if another plugin still keeps Kong from starting.
+    pub other_plugins_failure: Option<Failure>,
+}
+
+impl Kong {
+    /// Tests `plugin` with the list of `wanted`.
+    ///
+    /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So
+    /// if the present list fails too, it is enough that the plugin loads beside Kong's own.
+    pub(super) async fn preflight_for_next_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+        mode: Preflight,
+    ) -> Result<TestedStart, Failure> {
+        let dialect = self.detect_version().await?;
+        let start_variables = start_environment::of_next_start(self.prefix());
+        start_environment::check_no_override(&start_variables, wanted)?;
+        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        if dialect.preflight_support == PreflightSupport::None {
+            return Ok(TestedStart {
+                check: PreflightCheck::Skipped,
+                environment: Environment::new(),
+                other_plugins_failure: None,
+            });
+        }
+
+        self.test_servers(wanted, &edited).await?;
+        let prepared = self.read_prepared().ok();
+        let cli = self.cli(None)?;
+        let mut environment = self
+            .next_start_environment(&cli, &conf, wanted, &start_variables)
+            .await?;
+
+        // Test the whole list, with the declarative file as it would be after the change.
+        let declarative_file = prepared
+            .as_ref()
+            .and_then(|prepared| self.declarative_file_path(prepared));
+        let directory = self.working_dir();
+        let whole_list = self.preflight_runner(&cli, &environment, &directory, mode);
+        let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
+        let whole_list = PreflightRunner {
+            declarative_file: declarative_file.as_deref(),
+            new_declarative_text: new_text.as_deref(),
+            always_boot: true,
+            ..whole_list
+        };
+        let failure = match whole_list.test_conf(&edited).await {
+            Ok(checked) => {
+                let check = self.record_skipped_checks(checked);
+                return Ok(TestedStart {
+                    check,
+                    environment,
+                    other_plugins_failure: None,
+                });
+            }
+            Err(failure) => failure,
+        };
+
+        // The failure is final, unless another plugin may be its cause. That is possible only if
+        // the unchanged kong.conf fails too.
+        let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
+            && !failure.message.contains("not enabled");
+        if rejects_file
+            || is_inconclusive(&failure.code)
+            || whole_list.find_existing_failure(&conf.text).await.is_none()
+        {
+            return Err(failure);
+        }
+
+        // Test the plugin beside only Kong's own.
+        environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
+        let plugin_alone = PreflightRunner {
+            always_boot: true,
+            ..self.preflight_runner(&cli, &environment, &directory, mode)
+        };
+        let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);
+        let message = format!(
+            "another plugin still keeps Kong from starting: {}",
+            failure.message
+        );
+        Ok(TestedStart {
+            check,
+            environment,
+            other_plugins_failure: Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
+        })
+    }
+}

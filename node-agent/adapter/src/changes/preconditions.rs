@@ -1,0 +1,168 @@
+//! Checks that run before a reload, because Kong would reject it or would ignore the edit.
+//!
+//! Throughout, `names` is the list of plugins that Kong would have after the reload, and `prepared`
+//! holds the settings from the last `kong prepare`. A plugin is *in use* if Kong has an *entity*
+//! for it: a stored configuration of that plugin.
+
+use std::collections::BTreeSet;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_kong::admin_api::Root;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::conf::overrides;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+impl Kong {
+    /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
+    pub(super) fn check_conf_is_in_effect(
+        &self,
+        conf: &ConfFile,
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
+        overrides::check_directives(
+            conf,
+            prepared,
+            &self.managed_path,
+            &self.names_that_may_differ(wanted),
+        )?;
+        overrides::check_nginx(conf, prepared, &self.managed_nginx_settings(conf, wanted))?;
+        overrides::check_servers(conf, prepared, wanted)
+    }
+
+    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those
+    /// of an interrupted edit by the agent.
+    fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
+        let ConfChange { add, remove, .. } = self.change_for(wanted);
+        [add, remove, self.state_file.snapshot().unproven_names()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Checks the conditions outside the files for a reload with the plugins `names`: the
+    /// certificates of the APIs, the database, and the entities.
+    pub(super) async fn check_reload_preconditions(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        self.check_certificates(prepared).await?;
+
+        let database_check = async {
+            match self
+                .admin_api(prepared)
+                .or_else(|| self.status_api(prepared))
+            {
+                Some(api) => api.check_database().await,
+                None => Ok(()),
+            }
+        };
+        let (database, in_use) = tokio::join!(
+            database_check,
+            self.check_used_plugins_are_listed(prepared, tree, names)
+        );
+        database?;
+        in_use
+    }
+
+    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and
+    /// is in a worse state after such a reload.
+    pub(super) async fn check_used_plugins_are_listed(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        // Without a database, the entities are in Kong's declarative configuration.
+        if let Some(declared) = self.read_declared_plugins(prepared)? {
+            let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
+            return if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(in_use_failure(&missing, &declared.place, None))
+            };
+        }
+
+        // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
+        let Some(api) = self.admin_api(prepared) else {
+            return Ok(());
+        };
+        let root = match api.root().await {
+            Ok(root) => root,
+            // Allow the reload without the check, because it may repair the Admin API.
+            Err(failure)
+                if matches!(
+                    failure.code,
+                    Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED
+                ) =>
+            {
+                return Ok(());
+            }
+            // Allow the reload here too. `kong reload` tests the database with its own connection.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+
+        let missing = self.find_unlisted_in_use(&root, prepared, names);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
+        let uses = api.find_uses(&missing).await.unwrap_or_default();
+        Err(in_use_failure(
+            &missing,
+            "an entity in Kong",
+            uses.values().find_map(|objects| objects.advice()),
+        ))
+    }
+
+    /// The plugins that have entities, and that Kong would not load with the list `names`.
+    fn find_unlisted_in_use(
+        &self,
+        root: &Root,
+        prepared: &KongEnv,
+        names: &[String],
+    ) -> BTreeSet<String> {
+        let lists_bundled = names.iter().any(|name| name == "bundled");
+        let pending_edit = self.state_file.snapshot().pending.unwrap_or_default();
+
+        // The Admin API calls the plugins in use "enabled".
+        let mut missing = root.enabled.clone();
+        missing.retain(|name| {
+            let is_bundled = lists_bundled && prepared.dialect.bundles(name);
+            // Kong may load a plugin that its list does not name. Do not assume that for a plugin
+            // that the agent's unfinished edit has removed from the list.
+            let loads_implicitly =
+                root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
+            let would_load = names.contains(name) || is_bundled || loads_implicitly;
+            !would_load
+        });
+        missing
+    }
+}
+
+/// The error for plugins that `place` uses, but that the new list lacks.
+/// `advice` names the Kubernetes objects to delete.
+pub(crate) fn in_use_failure(
+    missing: &BTreeSet<String>,
+    place: &str,
+    advice: Option<String>,
+) -> Failure {
+    let advice = advice.as_deref().unwrap_or("remove it there first");
+    let names = missing
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
+    let message =
+        format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
+    Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing)
+}

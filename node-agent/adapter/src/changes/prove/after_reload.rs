@@ -1,0 +1,388 @@
+//! Checks that a reload has worked, by comparing Kong with a baseline from before. This check is
+//! the *proof*. A *worker set* is all nginx workers that one reload starts, and the *prepared*
+//! configuration is the output of `kong prepare`, which they load.
+//!
+//! It polls until a new worker set has replaced the old one, and those workers pass all checks. It
+//! gives up at once on an error that waiting cannot fix, and otherwise at the time limit.
+
+use std::time::Duration;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::rights::Rights;
+use kctl_kong::admin_api::Readiness;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::resolve;
+use kctl_kong::logs::error_log::{ErrorLog, LoggedError};
+use kctl_kong::logs::kong_messages::quote;
+use kctl_kong::logs::load_errors::{find_init_failure, find_runtime_error};
+use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
+use kctl_kong::servers::Server;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole};
+use tokio::time::Instant;
+
+use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
+use crate::Kong;
+
+/// The time between two checks while the master loads the plugins. nginx keeps the old workers
+/// serving for 100 ms after it has forked new ones.
+const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
+/// If all workers are new and the Admin API still fails after this time, it is broken and not just
+/// starting.
+const BROKEN_AFTER: Duration = Duration::from_secs(1);
+/// How often to check whether workers that are still starting wait for the database.
+const DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An old worker that still ignores the reload after this time beside new workers is killed.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// The same for workers that crashed or hung before the reload.
+const HUNG_AFTER_IF_BROKEN: Duration = Duration::from_millis(1500);
+
+/// The state of Kong just before its master gets SIGHUP, the signal to reload.
+#[derive(Debug)]
+pub(crate) struct ReloadBaseline {
+    pub tree: ProcessTree,
+    /// When the baseline was taken, in clock ticks since boot.
+    pub at: u64,
+    pub readiness: Option<Readiness>,
+    pub log: ErrorLog,
+    /// Kong is restarted, so a new master is expected.
+    pub restarts: bool,
+    /// Its workers crash or hang.
+    pub has_broken_workers: bool,
+    /// The plugin servers that the reload brings into use, each with its number of exits so far.
+    pub new_servers: Vec<(Server, u64)>,
+}
+
+impl ReloadBaseline {
+    /// For a Kong that is down: all its processes will be new.
+    pub fn down(log: ErrorLog) -> Self {
+        let no_process = ProcessId { pid: 0, started: 0 };
+        let tree = ProcessTree {
+            master: no_process,
+            rights: Rights::own(),
+            stopped: false,
+            workers: Vec::new(),
+            starting: 0,
+        };
+        Self {
+            tree,
+            at: process::ticks_now(),
+            readiness: None,
+            log,
+            restarts: true,
+            has_broken_workers: false,
+            new_servers: Vec::new(),
+        }
+    }
+
+    fn find_server_exit(&self) -> Option<Failure> {
+        self.new_servers
+            .iter()
+            .find_map(|(server, exits)| server.exit_since(*exits))
+    }
+
+    fn has_worker(&self, worker: ProcessId) -> bool {
+        self.tree.workers.iter().any(|old| old.id == worker)
+    }
+
+    /// Whether the master still loads the plugins, and so has forked no worker since the baseline.
+    fn is_master_loading(&self, tree: &ProcessTree) -> bool {
+        tree.starting == 0 && tree.serving().all(|worker| self.has_worker(worker))
+    }
+}
+
+/// Why one attempt of the proof failed.
+enum Unproven {
+    /// The new worker set has not replaced the old one yet.
+    WorkersNotReplaced(Failure),
+    /// All workers are new, but they fail a check.
+    NewWorkersFail(Failure),
+}
+
+/// Measures for how long the Admin API of the new workers has failed without interruption.
+#[derive(Default)]
+struct AdminApiWatch {
+    failing_since: Option<Instant>,
+}
+
+impl AdminApiWatch {
+    /// Records why the new workers failed their latest check.
+    fn record(&mut self, failure: &Failure) {
+        if failure.code == Code::ADMIN_API_BROKEN {
+            self.failing_since.get_or_insert_with(Instant::now);
+        } else {
+            self.reset();
+        }
+    }
+
+    fn reset(&mut self) {
+        self.failing_since = None;
+    }
+
+    fn stays_broken(&self) -> bool {
+        self.failing_since
+            .is_some_and(|since| since.elapsed() > BROKEN_AFTER)
+    }
+}
+
+/// Kills the old workers that keep taking connections beside new ones, because they hang.
+struct HungWorkerWatch {
+    timeout: Duration,
+    new_workers_since: Option<Instant>,
+    has_killed: bool,
+}
+
+impl HungWorkerWatch {
+    fn new(baseline: &ReloadBaseline) -> Self {
+        let timeout = if baseline.has_broken_workers {
+            HUNG_AFTER_IF_BROKEN
+        } else {
+            HUNG_AFTER
+        };
+        Self {
+            timeout,
+            new_workers_since: None,
+            has_killed: false,
+        }
+    }
+
+    fn kill_if_overdue(&mut self, tree: &ProcessTree, baseline: &ReloadBaseline) {
+        let (old, new): (Vec<_>, Vec<_>) = tree
+            .serving()
+            .partition(|worker| baseline.has_worker(*worker));
+        if self.has_killed || new.is_empty() {
+            return;
+        }
+        let waiting_since = self.new_workers_since.get_or_insert_with(Instant::now);
+        if waiting_since.elapsed() > self.timeout {
+            old.into_iter().for_each(process::kill_hung);
+            self.has_killed = true;
+        }
+    }
+}
+
+impl Kong {
+    /// Proves that Kong took the HUP that was sent after `baseline`, and that it now runs what is
+    /// wanted.
+    ///
+    /// # Errors
+    /// `RELOAD_NOT_TAKEN` and the codes of a list that does not load,
+    /// `WORKER_GENERATION_INCOMPLETE`, `INIT_WORKER_FAILED`, `ADMIN_API_BROKEN`,
+    /// `IN_USE_NOT_ENABLED`, `NOT_READY`, `KONG_DOWN`, `FILES_…`.
+    pub(crate) async fn prove_reload(
+        &self,
+        wanted: &WantedPlugins,
+        baseline: &mut ReloadBaseline,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.limits.proof;
+        let mut hung_workers = HungWorkerWatch::new(baseline);
+        let mut admin_api = AdminApiWatch::default();
+        let mut runtime_error = None;
+        let mut database_checked_at = Instant::now();
+
+        loop {
+            let tree = self.running_processes();
+            let master = tree.as_ref().unwrap_or(&baseline.tree).master.pid;
+            let is_loading = tree
+                .as_ref()
+                .is_ok_and(|tree| baseline.is_master_loading(tree));
+            if let Ok(tree) = &tree {
+                hung_workers.kill_if_overdue(tree, baseline);
+            }
+
+            // A failed initialization is final. Another Lua error is kept to explain a later
+            // failure.
+            let logged_errors = baseline.log.poll_of(master);
+            if let Some(failure) = find_init_failure(&logged_errors) {
+                return Err(failure);
+            }
+            runtime_error = runtime_error.or_else(|| find_runtime_error(&logged_errors));
+
+            let failure = match self.attempt_proof(wanted, baseline, tree).await {
+                Ok(tree) => {
+                    self.conclude_proof(wanted, baseline, &tree)?;
+                    self.wait_until_configurable(&tree).await;
+                    return Ok(());
+                }
+                Err(Unproven::WorkersNotReplaced(failure)) => {
+                    admin_api.reset();
+                    failure
+                }
+                Err(Unproven::NewWorkersFail(failure)) => {
+                    if let Some(server_exit) = baseline.find_server_exit() {
+                        return Err(server_exit);
+                    }
+                    admin_api.record(&failure);
+                    failure
+                }
+            };
+
+            // Give up unless waiting can still help.
+            if is_permanent(&failure.code) || admin_api.stays_broken() || Instant::now() > deadline
+            {
+                return Err(prefer_logged_cause(
+                    failure,
+                    runtime_error,
+                    &baseline.log.poll_of(master),
+                ));
+            }
+
+            // Workers that are slow to start may be waiting for the database. The time in which the
+            // master loads the plugins does not count, because no new worker exists yet.
+            if is_loading {
+                database_checked_at = Instant::now();
+            } else if database_checked_at.elapsed() > DATABASE_CHECK_INTERVAL {
+                if let Some(outage) = self.find_outage_while_starting().await {
+                    return Err(outage);
+                }
+                database_checked_at = Instant::now();
+            }
+
+            let pause = if is_loading {
+                POLL_WHILE_LOADING
+            } else {
+                POLL_INTERVAL
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Kong's control plane or a tool may send a configuration as soon as the change has ended.
+    async fn wait_until_configurable(&self, tree: &ProcessTree) {
+        if let Ok(prepared) = self.read_prepared_cached()
+            && (prepared.role() == KongRole::DataPlane || self.is_posted(&prepared))
+        {
+            event_broker::wait_until_connected(tree).await;
+        }
+    }
+
+    /// Runs all checks once. Returns the processes that passed them.
+    async fn attempt_proof(
+        &self,
+        wanted: &WantedPlugins,
+        baseline: &ReloadBaseline,
+        tree: Result<ProcessTree, Failure>,
+    ) -> Result<ProcessTree, Unproven> {
+        let tree = tree.map_err(Unproven::WorkersNotReplaced)?;
+        let prepared = self
+            .check_workers_replaced(baseline, &tree)
+            .map_err(Unproven::WorkersNotReplaced)?;
+
+        // Ask Kong only when all workers are new. Until then, an old worker could answer.
+        self.check_new_workers(wanted, baseline, &prepared, &tree)
+            .await
+            .map_err(Unproven::NewWorkersFail)?;
+        Ok(tree)
+    }
+
+    /// Records the proof, unless its own requests made Kong log an error or a plugin server exit.
+    fn conclude_proof(
+        &self,
+        wanted: &WantedPlugins,
+        baseline: &mut ReloadBaseline,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let logged_errors = baseline.log.poll_of(tree.master.pid);
+        match find_init_failure(&logged_errors).or_else(|| baseline.find_server_exit()) {
+            Some(failure) => Err(failure),
+            None => self.state_file.record_proof(tree, wanted),
+        }
+    }
+
+    /// Checks that a complete new worker set serves. Returns the configuration that it has loaded.
+    fn check_workers_replaced(
+        &self,
+        baseline: &ReloadBaseline,
+        tree: &ProcessTree,
+    ) -> Result<KongEnv, Failure> {
+        if tree.master == baseline.tree.master && baseline.restarts {
+            let message = "Kong's old master process still runs after the restart";
+            return Err(Failure::new(Code::RESTART_FAILED, message));
+        }
+        if tree.master != baseline.tree.master && !baseline.restarts {
+            let message = "the master process ended during the reload, and another one runs now";
+            return Err(Failure::new(Code::KONG_RESTARTED, message));
+        }
+
+        // Allow one tick for the rounding of start times.
+        let is_new =
+            |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
+        let old_count = baseline.tree.serving().count().max(1);
+        let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
+        if is_replacement_unfinished {
+            // Fail before reading the prepared configuration, which would be wasted work in every
+            // poll. The old number of workers is good enough for the error message.
+            check_worker_set(tree, old_count, is_new)?;
+        }
+        let prepared = self.read_prepared()?;
+        check_worker_set(
+            tree,
+            prepared.worker_processes().unwrap_or(old_count),
+            is_new,
+        )?;
+        Ok(prepared)
+    }
+
+    /// Checks the new workers' plugins and files, and that the reload has not made Kong unready.
+    async fn check_new_workers(
+        &self,
+        wanted: &WantedPlugins,
+        baseline: &ReloadBaseline,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        self.check_loaded_plugins(wanted, prepared, tree).await?;
+        self.check_posted_config_loads(prepared, wanted).await?;
+        self.check_files(wanted, prepared, tree)?;
+
+        match self.readiness(prepared).await {
+            Some(Readiness::NotReady(reason)) => {
+                let predates_reload = !is_reload_unfinished(&reason)
+                    && baseline.readiness == Some(Readiness::NotReady(reason.clone()));
+                if predates_reload || is_unrelated_to_reload(&reason) {
+                    return Ok(());
+                }
+                Err(not_ready(&reason))
+            }
+            // No answer is a failure only if this Kong has a Status API.
+            None if self.status_api(prepared).is_some() => {
+                let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
+                Err(self.database_outage.ongoing().unwrap_or(no_answer))
+            }
+            Some(Readiness::Ready | Readiness::Unknown) | None => Ok(()),
+        }
+    }
+}
+
+/// Whether waiting cannot fix this failure of the proof.
+fn is_permanent(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::KONG_DOWN
+            | Code::KONG_RESTARTED
+            | Code::IN_USE_NOT_ENABLED
+            | Code::DATABASE_UNREACHABLE
+    ) || resolve::FAILURES.contains(code)
+}
+
+/// Replaces `failure`, which names a symptom, with its cause if Kong has logged one.
+fn prefer_logged_cause(
+    failure: Failure,
+    earlier_runtime_error: Option<String>,
+    latest_errors: &[LoggedError],
+) -> Failure {
+    if let Some(cause) = find_init_failure(latest_errors) {
+        return cause;
+    }
+    match earlier_runtime_error.or_else(|| find_runtime_error(latest_errors)) {
+        Some(message) if failure.code == Code::ADMIN_API_BROKEN => {
+            Failure::new(Code::ADMIN_API_BROKEN, quote(&message))
+        }
+        _ => failure,
+    }
+}
+
+/// Whether Kong is not ready for a reason that a reload cannot change and should not wait for.
+fn is_unrelated_to_reload(reason: &str) -> bool {
+    reason.contains("no configuration available") || reason.contains("draining")
+}

@@ -1,0 +1,217 @@
+//! Verifies, without a reload, that Kong already runs the wanted plugins. The agent calls this to
+//! skip a reload that is not needed.
+//!
+//! The checks follow the configuration on its way into Kong, so that the error names the first
+//! place that differs: kong.conf, then the *prepared* configuration (the output of `kong prepare`),
+//! then the workers. A success is saved as a *proof*, which lists the verified workers. These
+//! workers need fewer checks the next time.
+
+use std::time::Duration;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_kong::admin_api::Readiness;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::resolve;
+use kctl_kong::logs::load_errors::find_init_failure;
+use kctl_kong::process::{self, ProcessTree};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use tokio::time::Instant;
+
+use super::{
+    POLL_INTERVAL, ROUNDING_TICKS, check_worker_set, check_workers_loaded, is_reload_unfinished,
+    not_ready,
+};
+use crate::Kong;
+use crate::adapter_state::AdapterState;
+
+/// Even after a good reload, Kong is not ready for a moment.
+const READY_GRACE: Duration = Duration::from_secs(10);
+
+impl Kong {
+    /// Verifies that the files and the workers match `wanted`, and saves that as the proof.
+    pub(crate) async fn prove_current_state(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let prepared = self.check_conf_and_prepared(wanted)?;
+
+        let tree = self.running_processes()?;
+        let state = self.state_file.snapshot();
+        let has_proof = state.covers(wanted, &tree);
+        if has_proof {
+            // The age of proven workers does not matter, but their set must be complete.
+            let expected_workers = prepared.worker_processes().unwrap_or(1);
+            check_worker_set(&tree, expected_workers, |_| true)?;
+        } else {
+            check_workers_loaded(&prepared, &tree)?;
+            self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
+            let logged_errors = state.log_of(&tree).poll_of(tree.master.pid);
+            if let Some(failure) = find_init_failure(&logged_errors) {
+                return Err(failure);
+            }
+        }
+
+        // If a known outage of the database still lasts, Kong cannot list its loaded plugins.
+        // Workers with a proof still run the same plugins, so checking their files is enough.
+        if let Some(outage) = self.recheck_known_outage().await {
+            return if has_proof {
+                self.check_files(wanted, &prepared, &tree)
+            } else {
+                Err(outage)
+            };
+        }
+
+        self.check_loaded_plugins(wanted, &prepared, &tree).await?;
+        self.check_files(wanted, &prepared, &tree)?;
+        if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
+            && is_reload_unfinished(&reason)
+        {
+            return Err(not_ready(&reason));
+        }
+        self.state_file.record_proof(&tree, wanted)
+    }
+
+    /// Checks that kong.conf and the prepared configuration match `wanted`. Returns the prepared
+    /// configuration.
+    fn check_conf_and_prepared(&self, wanted: &WantedPlugins) -> Result<KongEnv, Failure> {
+        let conf = self.read_conf()?;
+        self.check_conf_matches(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
+        check_nginx_lines(wanted, &conf.conf)?;
+
+        let prepared = self.read_prepared()?;
+        if let Some(setting) = wanted.nginx().difference(&prepared.conf.nginx()).next() {
+            return Err(Failure::new(
+                Code::NOT_ARMED,
+                format!("the prepared configuration lacks `{setting}`"),
+            ));
+        }
+        self.check_conf_matches(
+            wanted,
+            &prepared.conf,
+            Code::NOT_ARMED,
+            "the prepared configuration",
+        )?;
+        Ok(prepared)
+    }
+
+    /// Checks that the workers have loaded the release that is on disk now. Another one may have
+    /// been in the same place when they started.
+    fn check_files_unchanged_since_load(
+        &self,
+        wanted: &WantedPlugins,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        state: &AdapterState,
+    ) -> Result<(), Failure> {
+        let oldest_start = tree
+            .serving()
+            .map(|worker| worker.started)
+            .min()
+            .unwrap_or(u64::MAX);
+        let path = self.running_lua_path(prepared);
+
+        for (plugin, release) in &wanted.listed {
+            let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {
+                Some(loaded) => loaded != release.digest,
+                // There is no proof, and this install method puts every release into the same
+                // directory. Only the time of the files can tell.
+                None if release.method.has_shared_directory() => {
+                    resolve::plugin_changed_at(&path, &self.working_dir(), plugin).is_some_and(
+                        |at| process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS),
+                    )
+                }
+                // Each release has its own directory, so no other one can have been there.
+                None => false,
+            };
+            if is_stale {
+                let message =
+                    format!("the files of {plugin} changed after Kong's workers had loaded them");
+                return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::prove_current_state`], but waits for workers that are still starting.
+    pub(crate) async fn prove_once_started(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        // Do not wait during a database outage: a Kong that has rejected a reload for that reason
+        // does not become ready by itself.
+        let grace = if self.database_outage.affecting_clients().is_some() {
+            Duration::ZERO
+        } else {
+            READY_GRACE
+        };
+        let deadline = Instant::now() + grace;
+        loop {
+            // A master has no workers while it loads the plugins.
+            let is_starting =
+                ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
+            let is_transient = |code: &Code| match code {
+                Code::RELOAD_NOT_TAKEN => is_starting,
+                code => matches!(code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE),
+            };
+            match self.prove_current_state(wanted).await {
+                // Another program may have started or reloaded Kong a moment ago.
+                Err(failure) if is_transient(&failure.code) && Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL * 2).await
+                }
+                verdict => return verdict,
+            }
+        }
+    }
+
+    /// Checks that `conf` has the plugins, servers and link directory of `wanted`.
+    fn check_conf_matches(
+        &self,
+        wanted: &WantedPlugins,
+        conf: &NodeConf,
+        code: Code,
+        conf_name: &str,
+    ) -> Result<(), Failure> {
+        let names = conf.plugins()?;
+        let is_listed = |plugin: &&PluginName| names.iter().any(|name| name == plugin.as_str());
+        if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_listed(plugin)) {
+            return Err(Failure::new(
+                code,
+                format!("{conf_name} does not list {plugin}"),
+            ));
+        }
+        if let Some(plugin) = wanted.unlisted.iter().find(is_listed) {
+            return Err(Failure::new(
+                code,
+                format!("{conf_name} still lists {plugin}"),
+            ));
+        }
+        if !self.has_wanted_servers(conf, wanted) {
+            return Err(Failure::new(
+                code,
+                format!("{conf_name} does not name the wanted plugin servers"),
+            ));
+        }
+        if conf.link_dir(&self.managed_path) != wanted.link_dir {
+            return Err(Failure::new(
+                code,
+                format!("{conf_name} does not name the wanted directory of plugins"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that kong.conf has every wanted nginx setting, and no other in kctl's own lines.
+fn check_nginx_lines(wanted: &WantedPlugins, conf: &NodeConf) -> Result<(), Failure> {
+    let wanted_settings = wanted.nginx();
+    let managed_keys = conf.own_nginx_keys();
+    let settings = conf.nginx();
+
+    let missing = wanted_settings.difference(&settings).next();
+    let written_by_kctl = &settings - &conf.users_nginx();
+    let leftover = written_by_kctl
+        .into_iter()
+        .find(|setting| managed_keys.contains(&setting.key) && !wanted_settings.contains(setting));
+    if let Some(setting) = missing.or(leftover.as_ref()) {
+        let message = format!("kong.conf differs from what is wanted in `{setting}`");
+        return Err(Failure::new(Code::NOT_CONFIGURED, message));
+    }
+    Ok(())
+}

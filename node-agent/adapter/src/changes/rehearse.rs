@@ -1,0 +1,220 @@
+//! Gathers the inputs of a *rehearsal* from this node, and runs it beside the preflight. A rehearsal
+//! sends the same requests through the former and the new release; see `scratch/rehearsal.rs`.
+//!
+//! If it cannot run, the preflight alone decides, and the report says why. Each such reason
+//! continues "not rehearsed, because".
+
+use std::collections::BTreeSet;
+
+use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::conf::inheritance::is_for_plugins;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::scratch::memory;
+use kctl_kong::scratch::rehearsal::{Confinement, GoPlugin, Rehearser, Setup, Side, StartError};
+use kctl_kong_config::fit::fit;
+use kctl_rehearsal::compare::{compare, scrub};
+use kctl_rehearsal::plan::Plan;
+use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::spec::{DUMP_FILE, Failure, PreflightCheck};
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use crate::Kong;
+
+/// The preflight and the rehearsal each run up to two Kongs.
+const KONGS_AT_ONCE: u64 = 4;
+
+/// The values of shorter variables are words such as `on`, and no secrets.
+const MIN_SECRET_BYTES: usize = 6;
+/// These define the kinds of entities that the consumers of a plan may have.
+const CREDENTIAL_PLUGINS: [&str; 5] = ["acl", "basic-auth", "hmac-auth", "jwt", "key-auth"];
+
+/// Why a rehearsal did not run.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("that needs Kong 3.0 or later")]
+    OldKong,
+    #[error("the memory limit leaves no room for a scratch Kong")]
+    Memory,
+    #[error("{}", .0.message)]
+    Node(#[from] Failure),
+    #[error("{0}")]
+    Seal(StartError),
+    #[error("the former release does not start in a sealed Kong without a database: {0}")]
+    FormerRelease(String),
+    #[error("the new release does not start in a sealed Kong without a database: {0}")]
+    NewRelease(String),
+}
+
+impl Kong {
+    pub(super) async fn run_preflight_and_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
+        self.detect_version().await?;
+        let cancel = rehearsal.cancel.child_token();
+        let preflight_ended = Notify::new();
+        let preflight = async {
+            let result = self.run_preflight(wanted, mode, checks).await;
+            preflight_ended.notify_one();
+            result.inspect_err(|_| cancel.cancel())
+        };
+        let rehearse = Box::pin(self.rehearse(wanted, rehearsal, &preflight_ended));
+        let rehearse = cancel.run_until_cancelled(rehearse);
+
+        let has_memory_for_all = memory::available() / KONGS_AT_ONCE > self.limits.scratch_memory;
+        let (check, reports) = if has_memory_for_all {
+            tokio::join!(preflight, rehearse)
+        } else {
+            (preflight.await, rehearse.await)
+        };
+        Ok((check?, reports.unwrap_or_default()))
+    }
+
+    async fn rehearse(
+        &self,
+        wanted: &WantedPlugins,
+        rehearsal: Rehearsal<'_>,
+        preflight_ended: &Notify,
+    ) -> RehearsalReports {
+        let plan = match self.plan_with_secrets(rehearsal).await {
+            Ok(plan) => plan,
+            Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
+        };
+        if plan.requests.is_empty() {
+            return compare(&plan, rehearsal.tasks, &[], &[]).reports;
+        }
+
+        let document = self.fit_document(&plan, wanted);
+        let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
+        // Kong rejects values for which the new release has no field. Dropping them takes its
+        // schema, which only a started Kong tells. Usually the preflight has asked one.
+        if let Err(Obstacle::NewRelease(_)) = result {
+            preflight_ended.notified().await;
+            self.boot_to_learn_schemas(&[wanted]).await;
+            if self.fit_document(&plan, wanted) != document {
+                result = self.compare_releases(&plan, wanted, rehearsal).await;
+            }
+        }
+        result.unwrap_or_else(|obstacle| report_obstacle(&obstacle, &plan, rehearsal))
+    }
+
+    async fn plan_with_secrets(&self, rehearsal: Rehearsal<'_>) -> Result<Plan, Failure> {
+        let plan = self
+            .plan_rehearsal(&self.read_prepared()?, rehearsal.tasks)
+            .await?;
+        let of_servers = self.config.server_env.values().flat_map(Clone::clone);
+        let variables = self
+            .identity()
+            .likely_variables()
+            .into_iter()
+            .chain(of_servers);
+        let secrets = variables
+            .filter(|(name, value)| is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES)
+            .map(|(_, value)| value)
+            .collect();
+        Ok(Plan { secrets, ..plan })
+    }
+
+    async fn compare_releases(
+        &self,
+        plan: &Plan,
+        wanted: &WantedPlugins,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<RehearsalReports, Obstacle> {
+        if !self.dialect().is_3_or_later() {
+            return Err(Obstacle::OldKong);
+        }
+        if memory::available() <= self.limits.scratch_memory {
+            return Err(Obstacle::Memory);
+        }
+        let former = self.set_up(plan, rehearsal.before)?;
+        let new = self.set_up(plan, wanted)?;
+
+        let tree = ProcessTree::of(self.prefix());
+        let cli = self.cli(tree.as_ref())?;
+        let master = tree.map(|tree| tree.master);
+        let environment = self
+            .infer_environment(&cli, &new.conf, &self.read_prepared()?, wanted, master)
+            .await?;
+        let directory = self.working_dir();
+
+        let rehearser = Rehearser {
+            runner: self.preflight_runner(&cli, &environment, &directory, Preflight::Boot),
+            confinement: Confinement::Sealed,
+            log_level: "warn",
+        };
+        let comparison = rehearser
+            .compare(&former, &new, plan, rehearsal.tasks)
+            .await;
+        comparison
+            .map(|comparison| comparison.reports)
+            .map_err(|error| match error {
+                (Side::Former, StartError::Failed(failure)) => {
+                    Obstacle::FormerRelease(scrub(plan, &failure.message))
+                }
+                (Side::New, StartError::Failed(failure)) => {
+                    Obstacle::NewRelease(scrub(plan, &failure.message))
+                }
+                (_, error) => Obstacle::Seal(error),
+            })
+    }
+
+    fn set_up(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
+        let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
+        let routes = plan.routes.values();
+        let mut plugins_in_use =
+            BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
+        if plan.document["consumers"].get(0).is_some() {
+            plugins_in_use.extend(CREDENTIAL_PLUGINS.map(String::from));
+        }
+        let go_plugins = self
+            .choose_servers(plugins)
+            .into_iter()
+            .filter(|server| plugins_in_use.contains(server.plugin.as_str()))
+            .map(|server| GoPlugin {
+                executable: server.executable(),
+                dump: server.files().join(DUMP_FILE),
+                variables: self.server_variables(&server),
+                plugin: server.plugin,
+            });
+        Ok(Setup {
+            conf,
+            document: self.fit_document(plan, plugins),
+            go_plugins: go_plugins.collect(),
+            plugins_in_use: Some(plugins_in_use),
+        })
+    }
+
+    /// The plan's document without the values for which these releases have no field.
+    fn fit_document(&self, plan: &Plan, plugins: &WantedPlugins) -> Value {
+        let schemas = self.schemas().of(plugins);
+        let mut document = plan.document.clone();
+        let entities = document.get_mut("plugins").and_then(Value::as_array_mut);
+        for entity in entities.into_iter().flatten() {
+            if let Some(schema) = entity["name"].as_str().and_then(|name| schemas.get(name))
+                && let Some(Value::Object(config)) = entity.get_mut("config")
+            {
+                fit(schema, config);
+            }
+        }
+        document
+    }
+}
+
+fn report_obstacle(obstacle: &Obstacle, plan: &Plan, rehearsal: Rehearsal<'_>) -> RehearsalReports {
+    let mut reports = RehearsalReports::new();
+    for plugin in rehearsal.tasks.keys() {
+        let coverage = plan.coverage.get(plugin);
+        let report = match coverage.map(|coverage| coverage.configurations) {
+            Some(0) => RehearsalReport::default(),
+            count => RehearsalReport::not_rehearsed(count.unwrap_or(0), obstacle.to_string()),
+        };
+        reports.insert(plugin.clone(), report);
+    }
+    reports
+}

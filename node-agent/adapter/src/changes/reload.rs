@@ -1,0 +1,273 @@
+//! Makes the running Kong load its prepared configuration: by a signal, by `kong reload`, or by a
+//! restart.
+//!
+//! The agent first replaces the plugin servers and records a baseline. It then sends SIGHUP itself
+//! where that is safe, because `kong reload` renders everything again. `prove.rs` judges the
+//! result.
+//!
+//! The *prepared* configuration is the output of `kong prepare`. The *baseline* is the state of
+//! Kong before the signal, and the *proof* is the check afterwards that new workers run the wanted
+//! plugins. Plugin servers are the processes that run plugins written in Go.
+
+use std::sync::atomic::Ordering;
+
+use kctl_agent_core::gateway::Progress;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::{Cli, CommandOutput};
+use kctl_kong::logs::error_log::ErrorLog;
+use kctl_kong::logs::kong_messages;
+use kctl_kong::process::{self, ProcessTree};
+use kctl_kong::servers::Server;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
+
+use self::ReloadFailure::{NotSent, Sent};
+use super::conf_files::fault_point;
+use super::prove::ReloadBaseline;
+use crate::Kong;
+
+/// How an unproven reload ended.
+pub(super) enum ReloadFailure {
+    /// No HUP was sent.
+    NotSent(Failure),
+    /// A HUP was sent, or may have been.
+    Sent(Failure),
+}
+
+impl ReloadFailure {
+    pub(super) fn into_failure(self) -> Failure {
+        match self {
+            Self::NotSent(failure) | Self::Sent(failure) => failure,
+        }
+    }
+}
+
+impl Kong {
+    /// Reloads or restarts Kong, and proves the result. `new_releases` are the releases in Go that
+    /// this change adds: if one of their servers exits, the proof fails.
+    pub(super) async fn reload(
+        &self,
+        wanted: &WantedPlugins,
+        new_releases: &[Digest],
+        purpose: Purpose,
+        cli: &Cli,
+        environment: &Environment,
+        progress: Progress<'_>,
+    ) -> Result<(), ReloadFailure> {
+        let mut new_servers = self
+            .renew_servers(purpose, cli, environment)
+            .await
+            .map_err(NotSent)?;
+        new_servers.retain(|server| new_releases.contains(&server.digest));
+
+        let outcome = self
+            .signal_and_prove(wanted, &new_servers, cli, environment, progress)
+            .await;
+        if !matches!(outcome, Err(NotSent(_))) {
+            self.reloads.fetch_add(1, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    async fn signal_and_prove(
+        &self,
+        wanted: &WantedPlugins,
+        new_servers: &[Server],
+        cli: &Cli,
+        environment: &Environment,
+        progress: Progress<'_>,
+    ) -> Result<(), ReloadFailure> {
+        let prepared = self.read_prepared().map_err(NotSent)?;
+        let tree = self.running_processes().map_err(NotSent)?;
+
+        // Do not go on while the database is down. Since Kong 3, `kong reload` checks that itself.
+        // An older one does not, and a restart would leave Kong down.
+        if let Some(outage) = self.recheck_known_outage().await
+            && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
+        {
+            return Err(NotSent(outage));
+        }
+
+        // Compare with the last proof now, because `record_baseline` deletes it.
+        let unloads_a_release = self.state_file.snapshot().ends_a_release(wanted);
+        let mut baseline = self
+            .record_baseline(wanted, new_servers, cli, &prepared, tree)
+            .await
+            .map_err(NotSent)?;
+
+        progress(StepWord::Reloading);
+        if self.must_restart() {
+            baseline.restarts = true;
+            // If this agent ends before Kong is up again, the next agent starts Kong.
+            self.state_file.record_restart().map_err(NotSent)?;
+            self.restart(cli, &prepared, environment)
+                .await
+                .map_err(Sent)?;
+        } else {
+            // Broken workers, or the release that is being replaced, may be harming clients.
+            let is_urgent = baseline.has_broken_workers || unloads_a_release;
+            self.signal_master(cli, &prepared, environment, &baseline.tree, is_urgent)
+                .await?;
+        }
+
+        // Kong may still reject the configuration, so only the proof decides.
+        progress(StepWord::Proving);
+        self.prove_reload(wanted, &mut baseline).await.map_err(Sent)
+    }
+
+    /// Sends SIGHUP to Kong's master: directly if that is enough, and otherwise with `kong reload`.
+    async fn signal_master(
+        &self,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+        tree: &ProcessTree,
+        is_urgent: bool,
+    ) -> Result<(), ReloadFailure> {
+        fault_point("kong.reload", "before").map_err(NotSent)?;
+        let is_signalled =
+            self.is_signal_enough(prepared, tree, is_urgent).await && tree.send_sighup();
+        if !is_signalled {
+            self.run_reload(cli, prepared, environment, tree)
+                .await
+                .map_err(NotSent)?;
+        }
+        fault_point("kong.reload", "done").map_err(Sent)
+    }
+
+    /// Captures Kong's state before the signal, and records the reload on disk with the ends of the
+    /// logs. The proof then reads only newer lines, even after a crash of the agent.
+    async fn record_baseline(
+        &self,
+        wanted: &WantedPlugins,
+        new_servers: &[Server],
+        cli: &Cli,
+        prepared: &KongEnv,
+        tree: ProcessTree,
+    ) -> Result<ReloadBaseline, Failure> {
+        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
+        let last_proof = self.state_file.snapshot().proof;
+        let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
+        let readiness = self
+            .unless_unresponsive(prepared, self.recent_readiness(prepared))
+            .await
+            .flatten();
+        // Clear the cached readiness, so that the next check asks Kong again.
+        *self.ready_at.lock() = None;
+        let has_broken_workers = self.has_broken_workers();
+
+        self.state_file.record_reload(
+            &tree,
+            proven_link_dir,
+            wanted.link_dir.clone(),
+            log.marks(),
+            cli.template_path(),
+        )?;
+        Ok(ReloadBaseline {
+            at: process::ticks_now(),
+            readiness,
+            log: self.state_file.snapshot().log_of(&tree),
+            tree,
+            restarts: false,
+            has_broken_workers,
+            new_servers: new_servers
+                .iter()
+                .map(|server| (server.clone(), server.exits().count))
+                .collect(),
+        })
+    }
+
+    /// Runs `kong reload`, which renders everything a second time before it sends the HUP. An error
+    /// means that it sent none.
+    async fn run_reload(
+        &self,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let prefix = self.prefix().to_string_lossy();
+        let mut environment = environment.clone();
+        if let Some(file) = prepared.get("declarative_config") {
+            // A reload without this variable would make Kong forget the file for good.
+            environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
+        }
+
+        let args = ["reload", "-p", &prefix];
+        match cli.run(&args, &environment, self.limits.command).await {
+            Ok(output) if output.succeeded() => Ok(()),
+            Ok(output) => Err(self.explain_reload_failure(&output, tree)),
+            // The command may have been stopped before or after it sent the signal. Only the
+            // processes show which.
+            Err(failure) if failure.code == Code::KONG_HANGS => {
+                tracing::warn!(%failure, "checking whether `kong reload` sent the signal");
+                Ok(())
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Why `kong reload` sent no signal to the master of `tree`.
+    fn explain_reload_failure(&self, output: &CommandOutput, tree: &ProcessTree) -> Failure {
+        let kong_message = output.error_message();
+        if !kong_message.contains("nginx not running") {
+            let is_database = kong_messages::is_about_database(&kong_message);
+            let code = if is_database {
+                Code::DATABASE_UNREACHABLE
+            } else {
+                Code::RELOAD_FAILED
+            };
+            return Failure::new(code, output.failure_reason());
+        }
+        if ProcessTree::of(self.prefix())
+            .is_none_or(|now| now.master != tree.master || now.is_quitting())
+        {
+            return Failure::new(Code::KONG_DOWN, output.failure_reason());
+        }
+
+        // The master runs. Kong also reports "nginx not running" if it cannot find the master, or
+        // may not signal it.
+        let message = format!(
+            "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
+            self.prefix().join("pids/nginx.pid").display(),
+            tree.master.pid,
+            output.failure_reason()
+        );
+        Failure::new(Code::RELOAD_FAILED, message)
+    }
+
+    /// Whether the agent may send SIGHUP itself, instead of running `kong reload`.
+    ///
+    /// That command also checks the pid file and the database, so the agent makes the same checks.
+    /// An urgent reload skips both, unless the database is already known to be down.
+    async fn is_signal_enough(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        is_urgent: bool,
+    ) -> bool {
+        let has_valid_pid_file =
+            || process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid);
+        if !is_urgent && !has_valid_pid_file() {
+            return false;
+        }
+        if prepared.home() != ConfigHome::Database {
+            // Before Kong 3, only the command carries a declarative configuration over.
+            return prepared.dialect.version.major_minor() >= (3, 0);
+        }
+        // The agent can check the database only through one of Kong's APIs.
+        let Some(api) = self
+            .admin_api(prepared)
+            .or_else(|| self.status_api(prepared))
+        else {
+            return false;
+        };
+        if self.database_outage.ongoing().is_some() {
+            return false;
+        }
+        is_urgent || api.check_database().await.is_ok()
+    }
+}

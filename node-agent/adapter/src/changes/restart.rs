@@ -1,0 +1,93 @@
+//! Restarts a Kong that cannot or may not be reloaded.
+//!
+//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if
+//! the new one fails.
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::logs::kong_messages;
+use kctl_kong::process::{ProcessTree, start_environment};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+impl Kong {
+    /// Returns an error when the agent cannot restart Kong. A Kong in the foreground belongs to its
+    /// supervisor: `kong restart` would end it, and the command itself would become the new Kong.
+    ///
+    /// # Errors
+    /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
+    pub(super) fn check_can_restart(
+        &self,
+        prepared: &KongEnv,
+        tree: Option<&ProcessTree>,
+    ) -> Result<(), Failure> {
+        if !self.must_restart() {
+            return Ok(());
+        }
+        start_environment::check_can_restart(
+            tree,
+            prepared.get("nginx_main_env").unwrap_or_default(),
+            &self.identity(),
+        )?;
+
+        let in_foreground = ["nginx_main_daemon", "nginx_daemon"]
+            .iter()
+            .any(|key| prepared.get(key) == Some("off"));
+        if !in_foreground {
+            return Ok(());
+        }
+        let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so \
+            only its supervisor can restart it";
+        Err(Failure::new(Code::RESTART_IN_FOREGROUND, message))
+    }
+
+    /// Stops Kong and starts it with the node's file. If the start fails, Kong is down.
+    pub(super) async fn restart(
+        &self,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let conf = self.config.conf.to_string_lossy();
+        let prefix = self.prefix().to_string_lossy();
+        let mut args = vec!["restart", "-c", &*conf];
+        // Before 0.9, the file itself names the prefix.
+        if self.dialect().prepared_file.is_some() {
+            args.extend(["-p", &*prefix]);
+        }
+
+        let mut environment = environment.clone();
+        let main_env = prepared.get("nginx_main_env").unwrap_or_default();
+        environment.extend(start_environment::restart_variables(
+            main_env,
+            &cli.identity,
+        ));
+
+        // Relative entries of Kong's Lua path start in the directory in which it is started.
+        let output = cli
+            .run_in(
+                &self.working_dir(),
+                &args,
+                &environment,
+                self.limits.command,
+            )
+            .await?;
+        if output.succeeded() {
+            return Ok(());
+        }
+
+        let kong_message = output.error_message();
+        let code = if kong_messages::is_about_database(&kong_message) {
+            Code::DATABASE_UNREACHABLE
+        } else {
+            Code::RESTART_FAILED
+        };
+        Err(Failure::new(
+            kong_messages::load_failure_code(&kong_message, code),
+            output.failure_reason(),
+        ))
+    }
+}

@@ -1,0 +1,218 @@
+//! Adapts configurations to a release whose schema has other fields than the running one.
+//!
+//! To *fit* a configuration means to take out the values for which the release has no field. A
+//! database needs no write, because Kong skips unknown fields when it reads an entity. A
+//! declarative file has to fit before the reload. kctl fits only its own entries there, and keeps
+//! the values behind the marker [`WHOLE_CONFIG_KEY`] until a release has their fields again.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kctl_agent_core::gateway::ConfigCheck;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_host::durable;
+use kctl_kong::entities::declarative_file::DeclarativeFile;
+use kctl_kong::entities::declarative_plugins::{invalid, read_text};
+use kctl_kong::entities::schemas::SchemaStore;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::scratch::preflight::ExistingConfigs;
+use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
+use kctl_kong_config::fit::{find_losses, fit};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use serde_json::Value;
+
+use crate::Kong;
+
+impl Kong {
+    pub(crate) fn schemas(&self) -> SchemaStore {
+        SchemaStore::new(&self.config.state_dir, self.dialect().version.to_string())
+    }
+
+    /// What the workers are proven to run.
+    pub(crate) fn running_plugins(&self) -> WantedPlugins {
+        let state = self.state_file.snapshot();
+        let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
+        proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
+    }
+
+    /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
+    pub(super) async fn learn_running_schemas(&self) {
+        let Ok(prepared) = self.read_prepared() else {
+            return;
+        };
+        let Some(api) = self.admin_api(&prepared) else {
+            return;
+        };
+        self.unless_unresponsive(
+            &prepared,
+            self.schemas().learn(&api, &self.running_plugins()),
+        )
+        .await;
+    }
+
+    /// Fits the configurations (*entities*) with which a temporary Kong will test the wanted
+    /// release. `configs` holds only copies; Kong's own entities do not change.
+    ///
+    /// A rollback may drop any value, and other changes only default values. An entity that would
+    /// lose more stays unchanged, so that the test rejects it.
+    pub(super) fn fit_entities(
+        &self,
+        plugin: &PluginName,
+        wanted: &WantedPlugins,
+        check: &ConfigCheck,
+        configs: &mut ExistingConfigs,
+    ) {
+        let schema_in =
+            |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+        let Some(new_schema) = schema_in(wanted) else {
+            return;
+        };
+        let running_schema = self
+            .state_file
+            .snapshot()
+            .proof
+            .and_then(|proof| schema_in(&proof.wanted));
+
+        // A *hidden* field has a value in the database, which Kong does not show because the
+        // running release lacks the field. Leave out recorded fields that the release has again.
+        if let Some(running_schema) = &running_schema {
+            configs.hidden = self.hidden_fields(plugin);
+            for paths in configs.hidden.values_mut() {
+                paths.retain(|path| !running_schema.has_field(path));
+            }
+        }
+
+        for entity in &mut configs.entities {
+            let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+            let Some(Value::Object(config)) = body.get_mut("config") else {
+                continue;
+            };
+            let may_drop = check.may_drop_values
+                || running_schema.as_ref().is_some_and(|old_schema| {
+                    find_losses(old_schema, &new_schema, config)
+                        .iter()
+                        .all(|loss| loss.is_default)
+                });
+            let removed_values = fit(&new_schema, config);
+            if removed_values.is_empty() {
+                continue;
+            }
+            if may_drop {
+                entity.body = body.to_string();
+            } else {
+                configs.has_unknown_fields = true;
+            }
+        }
+    }
+
+    fn managed_entries_path(&self) -> PathBuf {
+        self.config.state_dir.join("declared.json")
+    }
+
+    /// The ids of the entries that kctl has written into the declarative file. It changes no
+    /// others.
+    pub(crate) fn managed_entries(&self) -> BTreeSet<String> {
+        durable::read_json(&self.managed_entries_path()).unwrap_or_default()
+    }
+
+    /// Updates [`Self::managed_entries`] with the ids that an edit writes and deletes.
+    pub(crate) fn record_managed_entries(
+        &self,
+        written: impl Iterator<Item = String>,
+        deleted: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let recorded_ids = self.managed_entries();
+        let ids: BTreeSet<String> = recorded_ids
+            .difference(deleted)
+            .cloned()
+            .chain(written)
+            .collect();
+        if ids == recorded_ids {
+            return Ok(());
+        }
+        let path = self.managed_entries_path();
+        durable::replace(
+            "declarative",
+            &path,
+            &serde_json::to_vec(&ids).unwrap_or_default(),
+        )
+        .map_err(|error| {
+            Failure::new(
+                Code::STATE_NOT_WRITTEN,
+                format!("{}: {error}", path.display()),
+            )
+        })
+    }
+
+    /// The path and the text of the declarative file, if kctl has entries there.
+    fn read_file_with_managed_entries(&self) -> Option<(PathBuf, String)> {
+        if self.managed_entries().is_empty() {
+            return None;
+        }
+        let path = self.declarative_file_path(&self.read_prepared().ok()?)?;
+        let text = read_text(&path, &self.identity().rights).ok()?;
+        Some((path, text))
+    }
+
+    /// Whether the declarative file keeps removed values under [`WHOLE_CONFIG_KEY`].
+    pub(super) fn has_kept_values(&self) -> bool {
+        self.read_file_with_managed_entries()
+            .is_some_and(|(_, text)| text.contains(WHOLE_CONFIG_KEY))
+    }
+
+    /// Returns the declarative file and its text fitted to the releases of `wanted`, or `None` if
+    /// there is nothing to edit. Writes nothing to the file.
+    pub(super) fn fit_declarative_file(
+        &self,
+        wanted: &WantedPlugins,
+    ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
+        let Some((path, text)) = self.read_file_with_managed_entries() else {
+            return Ok(None);
+        };
+        // If kctl cannot edit the file, leave it unchanged. Kong then accepts or rejects it.
+        let Ok(fitted) = refit(&text, &self.managed_entries(), &self.schemas().of(wanted)) else {
+            return Ok(None);
+        };
+        if fitted == text {
+            return Ok(None);
+        }
+
+        let file = DeclarativeFile::open(path, &self.identity().rights, &self.targets)?;
+        if file.text != text {
+            return Err(invalid(
+                file.place(),
+                "another program changed it at the same moment",
+            ));
+        }
+        Ok(Some((file, fitted)))
+    }
+
+    /// Writes kong.conf, and fits the declarative file to `wanted`.
+    pub(super) fn write_conf_and_declarative_file(
+        &self,
+        change: &ConfChange,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
+        let Some((file, text)) = self.fit_declarative_file(wanted)? else {
+            return self.write_conf(change);
+        };
+        let staged = file.stage(&text)?;
+
+        // Kong must be able to start between the two writes. So the release in kong.conf must at
+        // all times have a field for each value in the declarative file: values come back after
+        // kong.conf is written, and leave before. An entry loses its marker when its values return.
+        let restores_values =
+            text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
+        if restores_values {
+            self.write_conf(change)?;
+            staged.commit()
+        } else {
+            staged.commit()?;
+            self.write_conf(change)
+        }
+    }
+}

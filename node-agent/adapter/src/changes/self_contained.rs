@@ -1,0 +1,123 @@
+//! Tells whether an upgrade can be tested without Kong's bundled plugins.
+//!
+//! A release is *self-contained* if it brings no library, no tables and no endpoints, and names no
+//! other plugin's module. These are the usual ways in which it could keep another from loading.
+//! The proof after each reload still covers all plugins.
+
+use std::path::Path;
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::guarded;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::resolve::extras_list_path;
+use kctl_package::hash_tree;
+use kctl_shared::name::PluginName;
+
+use crate::Kong;
+
+impl Kong {
+    pub(super) fn is_self_contained_upgrade(
+        &self,
+        wanted: &WantedPlugins,
+        prepared: &KongEnv,
+    ) -> bool {
+        // Only the bundled plugins of the running Kong are known to load.
+        let is_kong_replaced = self.installed_at() > prepared.modified;
+        if is_kong_replaced || self.config.preflight == Preflight::Boot {
+            return false;
+        }
+
+        let running = self.running_plugins();
+        let mut changed = wanted
+            .listed
+            .keys()
+            .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
+        running.listed.keys().eq(wanted.listed.keys())
+            && changed.all(|plugin| {
+                !prepared.dialect.bundles(plugin.as_str())
+                    && has_self_contained(&running, plugin)
+                    && has_self_contained(wanted, plugin)
+            })
+    }
+}
+
+fn has_self_contained(plugins: &WantedPlugins, plugin: &PluginName) -> bool {
+    let is_lua = plugins
+        .listed
+        .get(plugin)
+        .is_some_and(|release| release.runtime.is_lua());
+    is_lua
+        && plugins
+            .link_dir
+            .as_ref()
+            .is_some_and(|link_dir| is_self_contained(link_dir, plugin))
+}
+
+fn is_self_contained(link_dir: &Path, plugin: &PluginName) -> bool {
+    let directory = link_dir.join("kong/plugins").join(plugin.as_str());
+    let Ok((_, files)) = hash_tree(&directory, plugin) else {
+        return false;
+    };
+    let has_libraries = link_dir.join(extras_list_path(plugin)).exists();
+    !has_libraries
+        && files.iter().all(|file| {
+            guarded::read(directory.join(&file.path)).is_ok_and(|bytes| {
+                keeps_to_itself(plugin, &file.path, &String::from_utf8_lossy(&bytes))
+            })
+        })
+}
+
+fn keeps_to_itself(plugin: &PluginName, path: &str, text: &str) -> bool {
+    let extends_kong = matches!(
+        path,
+        "daos.lua" | "daos/init.lua" | "api.lua" | "api/init.lua"
+    );
+    let own_modules = format!("kong.plugins.{plugin}.");
+    !extends_kong && text.matches("kong.plugins").count() == text.matches(&own_modules).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn libraries_tables_endpoints_and_foreign_modules_need_the_full_test() {
+        let plugin = PluginName::parse("p").unwrap();
+        let list_of_libraries = extras_list_path(&plugin);
+        for (path, text, expected) in [
+            (
+                "kong/plugins/p/util.lua",
+                "require 'kong.plugins.p.more'",
+                true,
+            ),
+            (
+                "kong/plugins/p/a/b.lua",
+                "require 'kong.plugins.prometheus.exporter'",
+                false,
+            ),
+            (
+                "kong/plugins/p/util.lua",
+                "require('kong.plugins.' .. name)",
+                false,
+            ),
+            ("kong/plugins/p/daos.lua", "return {}", false),
+            ("kong/plugins/p/api.lua", "return {}", false),
+            (&list_of_libraries, "[]", false),
+        ] {
+            let link_dir = tempfile::tempdir().unwrap();
+            for (path, text) in [("kong/plugins/p/handler.lua", "return {}"), (path, text)] {
+                let file = link_dir.path().join(path);
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(file, text).unwrap();
+            }
+            assert_eq!(
+                is_self_contained(link_dir.path(), &plugin),
+                expected,
+                "{path}: {text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Chooses, sets up and starts *plugin servers*: the processes that run plugins written in Go.
+//! Kong's workers call a server through its unix socket.
+//!
+//! Each server has a *home*: a directory with its socket and its records. A release may have
+//! several servers at once, because each reload gets a new one (`renew.rs`). The *clients* of a
+//! server are the workers that may use it. A server is first *set up*, which creates its home, and
+//! then started. Its *keeper* is the process that restarts it.
+//!
+//! kong.conf names a server's home in its `query` setting, the command with which Kong asks for the
+//! plugin's schema. The *prepared* configuration is what `kong prepare` last made of kong.conf.
+
+mod checks;
+mod groups;
+mod identity;
+mod lifecycle;
+mod renew;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::servers::{self as settings, NAMES, ServerSettings};
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_host::blocking::run_blocking;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::servers::{Clients, Server};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{Failure, KongRole};
+
+use crate::Kong;
+pub(crate) use groups::ServerGroups;
+
+impl Kong {
+    /// Chooses a server for each release in Go. It prefers the serving workers' server, then a
+    /// configured server, then any existing server. [`Self::renew_servers`] replaces the chosen
+    /// server before a reload.
+    pub(crate) fn choose_servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
+        if wanted.go_releases().next().is_none() {
+            return Vec::new();
+        }
+        self.choose_servers_for(wanted, ProcessTree::of(self.prefix()).as_ref())
+    }
+
+    /// As [`Self::choose_servers`], for the workers of `tree`.
+    fn choose_servers_for(
+        &self,
+        wanted: &WantedPlugins,
+        tree: Option<&ProcessTree>,
+    ) -> Vec<Server> {
+        let homes = [self.configured_homes(), Server::homes(&self.config.lua_dir)].concat();
+        wanted
+            .go_releases()
+            .map(|(plugin, release)| {
+                let default = Server::new(&self.config.lua_dir, plugin, release.digest);
+                choose_server(default, &homes, tree)
+            })
+            .collect()
+    }
+
+    /// The homes that the prepared configuration names, followed by those in kong.conf.
+    fn configured_homes(&self) -> Vec<PathBuf> {
+        let files = [
+            self.read_prepared().map(|prepared| prepared.conf),
+            self.read_conf().map(|file| file.conf),
+        ];
+        files.iter().flatten().flat_map(homes_in).collect()
+    }
+
+    /// The settings of these servers in kong.conf, by the name of their plugin.
+    pub(crate) fn settings_of(&self, servers: &[Server]) -> BTreeMap<String, ServerSettings> {
+        servers
+            .iter()
+            .map(|server| {
+                (
+                    server.plugin.to_string(),
+                    server.settings(self.dialect().version),
+                )
+            })
+            .collect()
+    }
+
+    /// Whether `conf` names exactly the servers of `wanted`.
+    pub(super) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
+        let servers = self.choose_servers(wanted);
+        let named = homes_in(conf);
+        self.releases_with_servers_in(conf) == servers.iter().map(|server| server.digest).collect()
+            && servers.iter().all(|server| named.contains(&server.home()))
+    }
+
+    /// Warnings about servers of the running Kong that listen, but are shared or in the wrong
+    /// control group.
+    pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
+        let mut risks = Vec::new();
+        for server in prepared_servers(prepared) {
+            risks.extend(renew::shared_server_warning(&server, tree));
+            risks.extend(self.server_groups.lock().failure(&server));
+        }
+        risks
+    }
+
+    /// Prepares the servers of `wanted`, so that Kong's next start can run them.
+    ///
+    /// # Errors
+    /// Those of [`Server::set_up`].
+    pub async fn set_up_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        for server in self.choose_servers(wanted) {
+            self.set_up_server(&server).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the servers of `wanted` anew, with their present variables. Only while Kong is down.
+    ///
+    /// # Errors
+    /// Those of [`Server::set_up`] and [`Server::start`].
+    pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        for server in self.choose_servers(wanted) {
+            server.stop();
+            server.renew_keeper();
+        }
+        self.start_servers(wanted).await
+    }
+
+    /// Makes the servers of `wanted` listen.
+    pub(super) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        self.set_up_servers(wanted).await?;
+        for server in self.choose_servers(wanted) {
+            let start = move || {
+                let runs_wrong_files = server
+                    .prove()
+                    .is_err_and(|failure| failure.code == Code::FILES_CHANGED);
+                if runs_wrong_files {
+                    server.stop();
+                }
+                server.start()
+            };
+            run_blocking(start).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates or updates the server's home, with its user, variables and clients.
+    async fn set_up_server(&self, server: &Server) -> Result<(), Failure> {
+        let tree = ProcessTree::of(self.prefix());
+        // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
+        // no user.
+        let serves_requests = self
+            .setting("role")
+            .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
+        let user = serves_requests.then(|| self.server_user(server, tree.as_ref()));
+        let variables = self.server_variables(server);
+        let server = server.clone();
+
+        let clients = match &tree {
+            // Kong is down, so every worker of its next start may use the server.
+            None => Clients::Any,
+            // A known server keeps its clients. That includes a server whose home another program
+            // has deleted, because workers may still use its socket.
+            Some(_)
+                if server.home().exists() || self.configured_homes().contains(&server.home()) =>
+            {
+                server.clients()
+            }
+            // No running worker knows a new server.
+            Some(tree) => Clients::forked_after(tree),
+        };
+
+        let prefix = self.prefix().to_owned();
+        run_blocking(move || {
+            server.set_up(user.as_ref(), &variables, &prefix)?;
+            server.record_clients(&clients)
+        })
+        .await
+    }
+
+    /// The homes of servers that kong.conf does not name. They end after the last old worker.
+    pub fn old_servers(&self) -> Vec<PathBuf> {
+        let named = self
+            .read_conf()
+            .map(|file| homes_in(&file.conf))
+            .unwrap_or_default();
+        let mut homes = Server::homes(&self.config.lua_dir);
+        homes.retain(|home| !named.contains(home));
+        homes
+    }
+
+    /// The releases whose servers are set up, and have the right settings in `conf` for this
+    /// version of Kong.
+    pub(crate) fn releases_with_servers_in(&self, conf: &NodeConf) -> BTreeSet<Digest> {
+        let mut releases = BTreeSet::new();
+        let Some(conf) = conf.as_conf() else {
+            return releases;
+        };
+        for settings in conf.own_servers().into_values() {
+            if let Some(server) = Server::of_query(&settings.query)
+                && server.is_set_up()
+                && server.matches_settings(&settings, self.dialect().version)
+                && server.home().starts_with(&self.config.lua_dir)
+            {
+                releases.insert(server.digest);
+            }
+        }
+        releases
+    }
+}
+
+/// Chooses among the servers in `homes` that have the same release as `default`.
+fn choose_server(default: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
+    let candidates: Vec<Server> = homes
+        .iter()
+        .filter_map(|home| default.sibling_at(home))
+        .collect();
+    let in_use = candidates.iter().find(|server| {
+        server.is_set_up() && tree.is_some_and(|tree| server.clients().is_any_serving(tree))
+    });
+    in_use.or(candidates.first()).cloned().unwrap_or(default)
+}
+
+/// The homes of kctl's servers that `conf` names, whether they exist or not.
+fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
+    let Some(conf) = conf.as_conf() else {
+        return Vec::new();
+    };
+    conf.own_servers()
+        .into_values()
+        .filter_map(|settings| Server::home_in_query(&settings.query))
+        .collect()
+}
+
+/// kctl's servers that the last `kong prepare` has configured. The workers of the next reload use
+/// them.
+fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
+    homes_in(&prepared.conf)
+        .iter()
+        .filter_map(|home| Server::load(home))
+        .collect()
+}
+
+/// The user's settings that kctl changes for its servers in any of these files: the list of server
+/// names, and the settings of each user's server that kctl has replaced.
+pub(super) fn user_keys_changed_for_servers(files: [&NodeConf; 3]) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    for conf in files.into_iter().filter_map(NodeConf::as_conf) {
+        if conf.servers().iter().any(|server| settings::is_own(server)) {
+            keys.insert(NAMES.to_owned());
+        }
+        for server in conf.replaced_servers().values() {
+            keys.extend(settings::SETTINGS.map(|setting| settings::key(server, setting)));
+        }
+    }
+    keys
+}

@@ -1,0 +1,231 @@
+//! Checks that Kong gets a plugin in Go from kctl's server: before a change
+//! ([`Kong::test_servers`]), after a reload ([`Kong::prove_server`]), and whenever the agent
+//! observes Kong ([`Kong::check_usable`]).
+//!
+//! Kong reaches a plugin server through a unix socket, and learns its plugins by running its *query
+//! command*. Three things can get in the way: a Lua plugin of the same name, a server of the user
+//! with the same plugin, and workers that cannot connect to the socket.
+
+use std::time::Duration;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::servers as settings;
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_host::blocking::run_blocking;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::resolve;
+use kctl_kong::process::{self, ProcessTree, plugin_servers};
+use kctl_kong::servers::{self, Server};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole};
+use serde_json::Value;
+
+use super::identity::workers_user;
+use crate::Kong;
+
+/// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin
+/// for good. This value leaves a margin.
+const WORKER_CONNECT_WINDOW: Duration = Duration::from_secs(15);
+
+impl Kong {
+    /// Checks that each server of `wanted` that does not run yet would start, and that Kong would
+    /// use it with the kong.conf `edited`. Leaves none of them running.
+    pub(crate) async fn test_servers(
+        &self,
+        wanted: &WantedPlugins,
+        edited: &[u8],
+    ) -> Result<(), Failure> {
+        for server in self
+            .choose_servers(wanted)
+            .into_iter()
+            .filter(|server| !server.is_running())
+        {
+            self.check_not_shadowed(
+                &server,
+                &self.setting("lua_package_path").unwrap_or_default(),
+            )?;
+            self.check_only_server(&server, edited).await?;
+            self.set_up_server(&server).await?;
+            run_blocking(move || server.preflight()).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no server of the user has the same plugin, because Kong would use only one of
+    /// them. `edited` is the kong.conf that Kong is about to load.
+    async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
+        let dialect = self.dialect();
+        let plugin = server.plugin.as_str();
+        let conf = NodeConf::parse(edited, dialect.grammar)?;
+        let tree = ProcessTree::of(self.prefix());
+        for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
+            let is_managed_by_kctl = settings::is_own(&other.name);
+            if is_managed_by_kctl {
+                continue;
+            }
+            let Some(query) = other.query else {
+                continue;
+            };
+            let description = self
+                .query_plugin(&query, plugin, tree.as_ref(), self.limits.command)
+                .await?;
+            if description.is_some() {
+                let message = format!(
+                    "the plugin server `{}` has {plugin} too, and kctl replaces only a server of \
+                     go-pdk; give one of them another name",
+                    other.name
+                );
+                return Err(Failure::new(Code::PLUGIN_NOT_OURS, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the query command of a user's server as Kong does: in a shell, with its user and
+    /// variables. Returns the description of `plugin`, if the server has it.
+    pub(crate) async fn query_plugin(
+        &self,
+        query: &str,
+        plugin: &str,
+        tree: Option<&ProcessTree>,
+        limit: Duration,
+    ) -> Result<Option<Value>, Failure> {
+        let shell = Cli {
+            bin: "/bin/sh".into(),
+            ..self.cli(tree)?
+        };
+        let output = shell
+            .run_in(
+                &self.working_dir(),
+                &["-c", query],
+                &shell.identity.variables,
+                limit,
+            )
+            .await?;
+        Ok(find_in_dump(&output.stdout, plugin))
+    }
+
+    /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
+    fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
+        let plugin = &server.plugin;
+        let path = format!(
+            "{};{}",
+            self.managed_path.strip_from(lua_path),
+            resolve::BUILTIN_LUA_PATH
+        );
+        let find = |part| {
+            resolve::resolve(
+                &path,
+                &self.working_dir(),
+                &format!("kong.plugins.{plugin}.{part}"),
+            )
+        };
+        let Some(found) = ["handler", "schema"].into_iter().find_map(find) else {
+            return Ok(());
+        };
+
+        let message = format!(
+            "Kong would load {} instead of the plugin server of {plugin}; remove that copy",
+            found.display()
+        );
+        Err(Failure::new(Code::FILES_SHADOWED, message))
+    }
+
+    /// Proves that the workers of `tree` get the release from `server`.
+    pub(crate) fn prove_server(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        self.check_not_shadowed(server, &self.running_lua_path(prepared))?;
+        self.check_usable(server, prepared, tree)?;
+        // A control plane runs no server.
+        if prepared.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        if !server.clients().is_any_serving(tree) {
+            let message = format!("Kong's workers use a former server of {}", server.plugin);
+            return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+        }
+        server.prove()
+    }
+
+    /// Whether a serving worker started so long before the server listened that it may have stopped
+    /// trying to connect; see [`WORKER_CONNECT_WINDOW`].
+    fn may_worker_have_given_up(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> bool {
+        // Workers that passed the checks after a reload have reached the socket once, which is
+        // enough.
+        let proven_workers = self
+            .state_file
+            .snapshot()
+            .proof
+            .map(|proof| proof.workers)
+            .unwrap_or_default();
+        let earliest_safe_start = server
+            .listens_since()
+            .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))
+            .map(process::ticks_of);
+        let Some(earliest_safe_start) = earliest_safe_start else {
+            return false;
+        };
+
+        // The versions that give up, 3.1 to 3.4, are the same that need a start command.
+        let is_affected_version = servers::needs_start_command(prepared.dialect.version);
+        is_affected_version
+            && tree.serving().any(|worker| {
+                worker.started < earliest_safe_start && !proven_workers.contains(&worker)
+            })
+    }
+
+    /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for
+    /// every observation.
+    pub(crate) fn check_usable(
+        &self,
+        server: &Server,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let unusable = |reason: &str| {
+            Err(Failure::new(
+                Code::PLUGIN_SERVER_DOWN,
+                format!("the server of {} {reason}", server.plugin),
+            ))
+        };
+        if prepared.role() == KongRole::ControlPlane {
+            return Ok(());
+        }
+        let Some(workers) = workers_user(tree) else {
+            return Ok(());
+        };
+        if !server
+            .user()
+            .is_some_and(|server_user| workers.can_reach(&server_user))
+        {
+            return unusable("does not run as the user of Kong's workers");
+        }
+
+        if self.may_worker_have_given_up(server, prepared, tree) {
+            return unusable(
+                "began to listen so late that a worker may skip the plugin until the next reload",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Finds `plugin` in the output of a server's query command.
+fn find_in_dump(dump: &str, plugin: &str) -> Option<Value> {
+    let dump: Value = serde_json::from_str(dump).unwrap_or_default();
+    let plugins = dump.get("Plugins").unwrap_or(&dump).as_array();
+    plugins?
+        .iter()
+        .find(|entry| entry["Name"] == plugin)
+        .cloned()
+}

@@ -1,0 +1,118 @@
+//! Finds the user and the variables for a plugin server that kctl starts.
+//!
+//! They are the same as if Kong's workers started it. While Kong is down, they follow from the
+//! settings of its next start.
+
+use kctl_kong::conf::inheritance::belongs_to_process;
+use kctl_kong::conf::nginx_conf::includes;
+use kctl_kong::environment::{Variables, variable};
+use kctl_kong::identity::Source;
+use kctl_kong::process::{ProcessTree, start_environment};
+use kctl_kong::servers::{Server, User};
+use kctl_shared::name::PluginName;
+
+use crate::Kong;
+
+impl Kong {
+    /// A setting of the running Kong, or of its next start.
+    pub(super) fn setting(&self, key: &str) -> Option<String> {
+        if ProcessTree::of(self.prefix()).is_none()
+            && let Some(value) = self.next_start_setting(key)
+        {
+            return Some(value);
+        }
+        self.read_prepared().ok()?.get(key).map(str::to_owned)
+    }
+
+    /// What a visible variable or kong.conf sets for Kong's next start.
+    fn next_start_setting(&self, key: &str) -> Option<String> {
+        let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
+        variable
+            .or_else(|| self.read_conf().ok()?.conf.get(key))
+            .filter(|value| !value.is_empty())
+    }
+
+    /// The user that `server` should run as: normally that of the workers. A running server keeps
+    /// its user while the workers can reach its socket, because a restart harms requests.
+    pub(super) fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
+        match (tree.and_then(workers_user), server.user()) {
+            (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
+            (Some(workers), _) => workers,
+            (None, former) => self.next_workers_user(former),
+        }
+    }
+
+    /// The user that nginx will give the workers. `former` is their previous user.
+    fn next_workers_user(&self, former: Option<User>) -> User {
+        let identity = self.identity();
+        let directive = self
+            .next_start_setting("nginx_main_user")
+            .or_else(|| self.next_start_setting("nginx_user"));
+        // Without a setting, a custom template may name the user. The former one is the best guess.
+        let is_unknown =
+            identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
+        match former {
+            Some(user) if is_unknown => user,
+            _ => identity.worker_rights(directive.as_deref()).into(),
+        }
+    }
+
+    /// The variables of Kong's master. Where they cannot be read, the server keeps its previous
+    /// variables.
+    fn visible_variables(&self, server: &Server) -> Variables {
+        let identity = self.identity();
+        let mut variables = if identity.source == Source::Master {
+            Variables::new()
+        } else {
+            server.variables()
+        };
+        variables.extend(identity.likely_variables());
+        variables
+    }
+
+    /// The variables that nginx's `env` directives name, and those of the agent's configuration.
+    pub(crate) fn server_variables(&self, server: &Server) -> Variables {
+        self.pick_server_variables(&server.plugin, &self.visible_variables(server))
+    }
+
+    /// As [`Self::server_variables`], for a master with the `visible` variables.
+    pub(crate) fn pick_server_variables(
+        &self,
+        plugin: &PluginName,
+        visible: &Variables,
+    ) -> Variables {
+        // Before Kong's first start, the prefix has no files yet.
+        let mut settings = String::new();
+        for directive in ["env", "include"] {
+            if let Some(value) = self.setting(&format!("nginx_main_{directive}")) {
+                settings += &format!("{directive} {value};");
+            }
+        }
+        let directives = includes::read_with(self.prefix(), &settings).into_iter();
+        let directives =
+            directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
+
+        // `env NAME=VALUE;` sets a variable, and `env NAME;` passes on the master's.
+        let with_value = |entry: &str| match entry.split_once('=') {
+            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+            None => Some((entry.to_owned(), visible.get(entry)?.clone())),
+        };
+
+        // nginx always passes TZ.
+        let mut variables = Variables::from_iter(with_value("TZ"));
+        variables.extend(directives.filter_map(|directive| with_value(directive.first())));
+        variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
+        variables.extend(
+            self.config
+                .server_env
+                .get(plugin)
+                .cloned()
+                .unwrap_or_default(),
+        );
+        variables
+    }
+}
+
+pub(super) fn workers_user(tree: &ProcessTree) -> Option<User> {
+    tree.workers_rights().map(User::from)
+}

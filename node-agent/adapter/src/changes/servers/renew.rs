@@ -1,0 +1,216 @@
+//! Gives the workers of each reload new plugin servers, which no older worker uses (invariant I23
+//! in ARCHITECTURE.md). A plugin server is the process of a plugin in Go.
+//!
+//! Kong's Go library, go-pdk, stores each configuration under a number from Kong, and Kong counts
+//! anew after a reload. In a shared server, an old worker would overwrite one route's configuration
+//! with that of another.
+//!
+//! So right before each reload, the agent starts a successor of every server that is in use, and
+//! writes its socket into kong.conf and the prepared files.
+//! A server's *home* is its directory, and its *clients* are the workers that may use it.
+//!
+//! The *prepared files* are the output of `kong prepare`, which the next reload loads.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_host::blocking::run_blocking;
+use kctl_host::guarded;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::servers::{self, Clients, Server};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, Purpose};
+
+use super::prepared_servers;
+use crate::Kong;
+use crate::changes::fast_prepare::PathReplacement;
+
+/// How long a rollback waits for a new server.
+const ROLLBACK_START_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Kong {
+    /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers
+    /// for the next workers. If a new server does not start, a rollback goes on with the current
+    /// one, and any other change fails.
+    ///
+    /// # Errors
+    /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
+    pub(crate) async fn renew_servers(
+        &self,
+        purpose: Purpose,
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<Vec<Server>, Failure> {
+        let prepared = self.read_prepared()?;
+        let current = prepared_servers(&prepared);
+        if current.is_empty() {
+            return Ok(current);
+        }
+        self.check_in_lua_dir(&current)?;
+        let tree = self.running_processes()?;
+        let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
+
+        let renewals = current.iter().cloned().map(|server| {
+            let tree = tree.clone();
+            let prefix = self.prefix().to_owned();
+            run_blocking(move || renew(server, &tree, &prefix, purpose))
+        });
+        let next = join_all(renewals)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?;
+
+        if next != current {
+            self.write_servers_to_conf(&next)?;
+            // Editing the prepared files is faster than `kong prepare`. But Kong encrypts values
+            // from vaults with the hash of `.kong_env`, which an edit would change.
+            let is_edited =
+                !prepared.has_vault_references() && self.replace_homes_in_prepared(&current, &next);
+            if !is_edited {
+                self.prepare(cli, environment).await?;
+            }
+        }
+
+        // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
+        // only those that no present worker uses.
+        let unused = next
+            .iter()
+            .filter(|server| server.clients() == Clients::forked_after(&tree));
+        self.move_servers_before_reload(unused.cloned().collect(), tree.master)
+            .await?;
+        Ok(next)
+    }
+
+    fn write_servers_to_conf(&self, servers: &[Server]) -> Result<(), Failure> {
+        let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
+        self.write_conf(&ConfChange {
+            link_dir,
+            servers: Some(self.settings_of(servers)),
+            ..ConfChange::default()
+        })
+    }
+
+    /// Replaces the home of each `current` server with that of its successor in the prepared files.
+    /// Returns whether all edits succeeded.
+    fn replace_homes_in_prepared(&self, current: &[Server], successors: &[Server]) -> bool {
+        current.iter().zip(successors).all(|(from, to)| {
+            self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
+        })
+    }
+
+    /// Checks that all `servers` are in the agent's own directory.
+    ///
+    /// Kong's user can write the prepared files, and must not choose the programs that root runs.
+    fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
+        let homes = Server::homes(&self.config.lua_dir);
+        let Some(foreign) = servers
+            .iter()
+            .find(|server| !homes.contains(&server.home()))
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "the prepared configuration names the plugin server in {}, which is not in {}",
+            foreign.home().display(),
+            self.config.lua_dir.display()
+        );
+        Err(Failure::new(Code::NOT_ARMED, message))
+    }
+
+    /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
+    /// would add servers which that owner cannot remove.
+    pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
+        let mut owners = Server::homes(&self.config.lua_dir)
+            .into_iter()
+            .filter_map(|home| find_owner(&home));
+        let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "a reload replaces the plugin servers in {}, which belong to user {owner}; \
+             run the command as that user",
+            self.config.lua_dir.display()
+        );
+        Err(Failure::new(Code::WRONG_USER, message))
+    }
+}
+
+/// Returns the server for the next workers: a newly started successor if workers already use
+/// `current`, and otherwise `current` itself. Blocks while the successor starts.
+fn renew(
+    current: Server,
+    tree: &ProcessTree,
+    prefix: &Path,
+    purpose: Purpose,
+) -> Result<Server, Failure> {
+    // Kong's control plane in hybrid mode runs no server, so the server has no user there.
+    let Some(user) = current.user() else {
+        return Ok(current);
+    };
+    if !current.clients().may_any_run(tree) {
+        // No worker uses it yet, so the next workers can have it.
+        current.record_clients(&Clients::forked_after(tree))?;
+        return Ok(current);
+    }
+
+    let next = current.successor();
+    let start = || {
+        next.set_up(Some(&user), &current.variables(), prefix)?;
+        next.record_clients(&Clients::forked_after(tree))?;
+        // A rescue is an urgent rollback, which must not wait long.
+        next.start_once(if purpose == Purpose::Rescue {
+            ROLLBACK_START_TIMEOUT
+        } else {
+            servers::START_TIMEOUT
+        })
+    };
+    let Err(failure) = start() else {
+        return Ok(next);
+    };
+
+    // The successor did not start. Only a return to a former release may share the current server.
+    let _retried_later = servers::remove(&next.home());
+    if !purpose.goes_back() {
+        let message = format!(
+            "each reload needs a new server beside the running one, but {}",
+            failure.message
+        );
+        return Err(Failure { message, ..failure });
+    }
+    tracing::warn!(%failure, "old and new workers share a plugin server");
+    current.record_clients(&Clients::Shared {
+        master: tree.master,
+        why: failure.message,
+    })?;
+    Ok(current)
+}
+
+/// Warns if a rollback has let old and new workers share `server`. A wrong configuration may
+/// outlast the old workers, so the warning stays until Kong restarts with another master.
+pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
+    let Clients::Shared {
+        master,
+        why: reason,
+    } = server.clients()
+    else {
+        return None;
+    };
+    let message = format!(
+        "a route may get another route's configuration of {}, so restart Kong; \
+         a rollback had to go on without a new server: {reason}",
+        server.plugin
+    );
+    (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))
+}
+
+/// The user who controls a server's home.
+fn find_owner(home: &Path) -> Option<u32> {
+    let other_owner = guarded::find_other_owner(home).map(|other| other.user);
+    let direct_owner = home.metadata().ok()?.uid();
+    Some(other_owner.unwrap_or(direct_owner))
+}

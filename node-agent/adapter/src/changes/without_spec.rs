@@ -1,0 +1,109 @@
+//! Loads and edits kong.conf for callers other than the agent's loop, which follows a spec.
+//!
+//! `kctl doctor` reloads a file that it has repaired. The boot gate edits the file before Kong
+//! starts. Nothing here rolls back after a failure.
+
+use std::path::{Path, PathBuf};
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_host::durable::ensure_room;
+use kctl_kong::admin_api;
+use kctl_kong::environment::Environment;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, Purpose};
+
+use super::reload::ReloadFailure;
+use crate::Kong;
+use crate::entities::memory_only::IfBroken;
+
+impl Kong {
+    /// Loads the current kong.conf: prepare, reload, prove.
+    ///
+    /// # Errors
+    /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays prepared from the
+    /// file, whatever runs.
+    pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
+        let tree = self.running_processes()?;
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared()?;
+        let names = conf.conf.plugins()?;
+
+        self.check_owns_servers()?;
+        self.check_reload_keeps_entities(&prepared, &Default::default())
+            .await?;
+        self.check_posted_config_allows(&prepared, &names, IfBroken::Reload)
+            .await?;
+        match self
+            .check_reload_preconditions(&prepared, &tree, &names)
+            .await
+        {
+            // The reload may be what repairs an Admin API that does not answer.
+            Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
+            Err(_) | Ok(()) => {}
+        }
+
+        let cli = self.cli(Some(&tree))?;
+        // The proof expects no particular plugin, only new workers with the file's link directory.
+        let wanted = WantedPlugins {
+            link_dir: conf.conf.link_dir(&self.managed_path),
+            ..WantedPlugins::default()
+        };
+        self.prepare(&cli, environment).await?;
+        self.reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {})
+            .await
+            .map_err(ReloadFailure::into_failure)
+    }
+
+    /// Renders kong.conf into the prefix without a signal to Kong.
+    ///
+    /// # Errors
+    /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
+    pub async fn prepare_prefix(&self, environment: &Environment) -> Result<(), Failure> {
+        let _change_guard = self.change_lock.lock().await;
+        self.detect_version().await?;
+        let tree = ProcessTree::of(self.prefix());
+        let cli = self.cli(tree.as_ref())?;
+        self.prepare(&cli, environment).await
+    }
+
+    /// Names in kong.conf's directive, and our link directory in it.
+    ///
+    /// # Errors
+    /// The codes for a configuration file that cannot be read.
+    pub fn read_configured_plugins(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
+        let conf = self.read_conf()?.conf;
+        Ok((conf.plugins()?, conf.link_dir(&self.managed_path)))
+    }
+
+    /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to
+    /// change. Does not run `kong prepare`: the unit that starts Kong does that, in the environment
+    /// that only it knows.
+    ///
+    /// # Errors
+    /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
+    pub async fn configure_next_start(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
+        let _change_guard = self.change_lock.lock().await;
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            let message = format!(
+                "Kong already runs (process {}); its agent makes and proves this change",
+                tree.master.pid
+            );
+            return Err(Failure::new(Code::KONG_RUNNING, message));
+        }
+        ensure_room(
+            &[
+                self.config.conf.parent().unwrap_or(Path::new("/")),
+                &self.config.state_dir,
+            ],
+            0,
+        )?;
+
+        let change = self.change_for(wanted);
+        let (conf, edited) = self.read_and_edit_conf(&change)?;
+        self.write_conf_and_declarative_file(&change, wanted)?;
+        Ok(edited != conf.text)
+    }
+}

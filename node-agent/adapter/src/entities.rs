@@ -1,0 +1,145 @@
+//! Reads and writes Kong's plugin entities, wherever the node keeps them.
+//!
+//! An *entity* is one stored configuration of a plugin. It is in the database, in a declarative
+//! file, or only in memory after `POST /config`. In a hybrid cluster, Kong pushes entities to its
+//! *data planes*. Before a write, the agent records what each data plane runs (its *baseline*), to
+//! tell afterwards which ones are *late*: they have not received the write.
+
+mod data_planes;
+pub(crate) mod declare;
+pub(crate) mod detach;
+mod file_drift;
+pub(crate) mod listings;
+pub(crate) mod memory_only;
+mod rebuild;
+mod rehearsal_plan;
+mod stored;
+
+use async_trait::async_trait;
+use kctl_agent_core::gateway::{Entities, POSTED_CONFIG_NAME};
+use kctl_host::durable;
+use kctl_kong::admin_api::AdminApi;
+use kctl_kong_config::fit::fit;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
+use serde_json::Value;
+
+use crate::Kong;
+
+#[async_trait]
+impl Entities for Kong {
+    async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
+        self.detect_version().await?;
+        match self.read_declared_plugins(&self.read_prepared()?)? {
+            Some(declared) => Ok(declared.entities_of(plugin.as_str())),
+            None => self.entities_api()?.entities(plugin).await,
+        }
+    }
+
+    /// Names the place of a node's configuration, for messages; `None` if it uses a database.
+    fn declarative_source(&self) -> Option<String> {
+        let prepared = self
+            .read_prepared()
+            .ok()
+            .filter(|prepared| prepared.home() != ConfigHome::Database)?;
+        let declared = self.read_declared_plugins(&prepared).ok().flatten();
+        Some(declared.map_or_else(|| POSTED_CONFIG_NAME.to_owned(), |declared| declared.place))
+    }
+
+    async fn name_of(
+        &self,
+        workspace: &str,
+        kind: &str,
+        id: &str,
+    ) -> Result<Option<String>, Failure> {
+        self.entities_api()?.name_of(workspace, kind, id).await
+    }
+
+    /// Checks that a removal can delete (*detach*) the plugin's entities, and returns the data
+    /// planes that still have the plugin. Without a database, the Admin API cannot delete entities,
+    /// so any that remain are an error.
+    async fn check_can_detach(
+        &self,
+        plugin: &PluginName,
+        entities: &[Entity],
+    ) -> Result<Vec<LatePlane>, Failure> {
+        let prepared = self.read_prepared()?;
+        match prepared.home() {
+            ConfigHome::Database => {
+                self.find_planes_with_plugin(plugin, entities, prepared.push_time())
+                    .await
+            }
+            _ if entities.is_empty() => Ok(Vec::new()),
+            _ => Err(self.still_declared_failure(&prepared, plugin, entities)),
+        }
+    }
+
+    async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
+        self.detect_version().await?;
+        self.wait_for_event_broker().await;
+        self.entities_api()?.delete(id).await
+    }
+
+    async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
+        self.detect_version().await?;
+        self.wait_for_event_broker().await;
+        let api = self.entities_api()?;
+        match api.put(entity).await {
+            // The entity may have been saved under another release, whose schema had more fields.
+            // Retry without those fields.
+            Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
+                let fitted = fit_to_loaded(&api, entity).await.ok_or(refusal)?;
+                api.put(&fitted).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Writes the baselines to disk, so that a restarted agent still has them.
+    async fn record_data_planes(&self) -> Result<(), Failure> {
+        let _recording_guard = self.entity_state.detach_watches.recording.lock().await;
+        let planes = self.data_planes().await?;
+        let baselines = self.read_plane_baselines();
+        if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {
+            return Ok(());
+        }
+
+        let new_baselines =
+            baselines.before_write(&planes, self.entities_api()?.exported_digest().await?);
+        let path = self.plane_baselines_path();
+        let bytes = serde_json::to_vec(&new_baselines).unwrap_or_default();
+        durable::replace("data-planes", &path, &bytes).map_err(|error| {
+            Failure::new(
+                Code::STATE_NOT_WRITTEN,
+                format!("{}: {error}", path.display()),
+            )
+        })
+    }
+
+    async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+        let planes = self.data_planes().await?;
+        if planes.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self
+            .read_plane_baselines()
+            .late(planes, self.entities_api()?.exported_digest().await?))
+    }
+}
+
+/// The entity without the values whose fields the loaded release lacks; `None` if it has no such
+/// value.
+async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
+    let mut body: Value = serde_json::from_str(&entity.body).ok()?;
+    let default_workspace = "";
+    let schema = api
+        .schema(default_workspace, body["name"].as_str()?)
+        .await
+        .ok()??;
+    let dropped = fit(&schema, body.get_mut("config")?.as_object_mut()?);
+    (!dropped.is_empty()).then(|| Entity {
+        body: body.to_string(),
+        ..entity.clone()
+    })
+}

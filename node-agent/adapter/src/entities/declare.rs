@@ -1,0 +1,293 @@
+//! Implements [`Configurations`]: reads Kong's plugin configurations, and on a node without a
+//! database *declares* kctl's configurations, which means writing them into Kong's declarative
+//! file.
+//!
+//! Loading that file replaces Kong's whole configuration. So every write takes four steps:
+//!
+//! 1. [`Kong::plan_declarative_edit`] checks that loading the new text changes only the edited
+//!    entries.
+//! 2. The new text is posted to Kong.
+//! 3. The file is saved, if Kong has accepted the text.
+//! 4. The agent waits until Kong's workers use it.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use kctl_agent_core::gateway::Configurations;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::declarative_file::DeclarativeFile;
+use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, invalid};
+use kctl_kong_config::declarative::{DeclarativeError, Edit};
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_kong_config::schema::Schema;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{ConfigHome, Failure};
+
+use super::file_drift;
+use super::listings::time_to_load;
+use crate::Kong;
+
+/// The names of the plugins in the declarative file, or why it could not be read.
+type Names = Result<BTreeSet<String>, Failure>;
+
+/// The result of the last reading of the declarative file.
+#[derive(Debug)]
+pub(crate) struct CachedNames {
+    /// The file's modification time and size.
+    stamp: (SystemTime, u64),
+    names: Names,
+}
+
+/// One change applies the same edit three times: to check it, to make it, and to verify it. Each
+/// would parse the whole file.
+#[derive(Debug)]
+pub(crate) struct LastEdit {
+    edit: Edit,
+    former: String,
+    edited: String,
+}
+
+impl Kong {
+    /// The declarative file that the agent's next reload loads; `None` if the node has a database
+    /// or no such file.
+    pub(crate) fn declarative_file_path(&self, prepared: &KongEnv) -> Option<PathBuf> {
+        if !prepared.home().is_declarative() {
+            return None;
+        }
+        let in_conf = self
+            .read_conf()
+            .ok()
+            .and_then(|file| file.conf.get("declarative_config"));
+        let file = in_conf.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
+        // Finding the working directory takes a look at Kong's processes.
+        if file.starts_with('/') {
+            return Some(file.into());
+        }
+        Some(self.working_dir().join(file))
+    }
+
+    /// The plugins in the declarative file; `None` without one. Reads it only if it has changed.
+    pub(crate) fn cached_declared_names(&self, prepared: &KongEnv) -> Option<Names> {
+        let metadata = fs::metadata(self.declarative_file_path(prepared)?).ok();
+        let stamp = metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len())));
+        let mut cache = self.entity_state.declared_names_cache.lock();
+        if let Some(cached) = &*cache
+            && Some(cached.stamp) == stamp
+        {
+            return Some(cached.names.clone());
+        }
+        let names = self.read_declared_names(prepared);
+        *cache = stamp.map(|stamp| CachedNames {
+            stamp,
+            names: names.clone(),
+        });
+        Some(names)
+    }
+
+    fn read_declared_names(&self, prepared: &KongEnv) -> Names {
+        let Some((text, place)) = self.read_declared_text(prepared)? else {
+            return Ok(BTreeSet::new());
+        };
+        match self.recall_plugins_of(&text) {
+            Some(names) => Ok(names),
+            None => Ok(DeclarativePlugins::parse(text, place)?.names()),
+        }
+    }
+
+    /// The file that Kong loads at its next start.
+    fn require_declarative_file(&self) -> Result<PathBuf, Failure> {
+        self.declarative_file_path(&*self.read_prepared_cached()?)
+            .ok_or_else(|| {
+                let message = "this node has no declarative_config file, so Kong would lose the \
+                configurations at its next start";
+                Failure::new(Code::CONFIG_UNSUPPORTED, message)
+            })
+    }
+
+    fn apply_edit(&self, edit: &Edit, text: &str) -> Result<String, DeclarativeError> {
+        // Use the schemas of the running releases, which may have changed since `edit` was planned.
+        let mut edit = edit.clone();
+        edit.schemas
+            .extend(self.schemas().of(&self.running_plugins()));
+
+        let mut last_edit = self.entity_state.last_edit.lock();
+        if let Some(last) = &*last_edit
+            && last.edit == edit
+            && (text == last.former || text == last.edited)
+        {
+            return Ok(last.edited.clone());
+        }
+        let edited = edit.apply(text)?;
+        *last_edit = Some(LastEdit {
+            edit,
+            former: text.to_owned(),
+            edited: edited.clone(),
+        });
+        Ok(edited)
+    }
+
+    fn open_declarative_file(&self) -> Result<DeclarativeFile, Failure> {
+        DeclarativeFile::open(
+            self.require_declarative_file()?,
+            &self.identity().rights,
+            &self.targets,
+        )
+    }
+
+    /// Returns the edited text of `file`, after checking that loading it changes only the entries
+    /// in `edit`. Returns `None` if there is nothing to load.
+    ///
+    /// `kong_differs` says that Kong runs other values than `edit` has. Then even an unchanged text
+    /// must be loaded.
+    async fn plan_declarative_edit(
+        &self,
+        file: &DeclarativeFile,
+        edit: &Edit,
+        kong_differs: bool,
+    ) -> Result<Option<String>, Failure> {
+        let edited = self.apply_edit(edit, &file.text);
+        if edited.as_ref() == Ok(&file.text) && !kong_differs {
+            return Ok(None);
+        }
+
+        // Compare the file with Kong even if the edit failed. An edit fails if its route is in Kong
+        // but not in the file, and then the difference is the more helpful error.
+        let text = edited.as_ref().unwrap_or(&file.text);
+        file_drift::check_only_edit_takes_effect(
+            edit,
+            &self.patient_api()?,
+            &file.place(),
+            &file.text,
+            text,
+        )
+        .await?;
+        let text = edited.map_err(|reason| invalid(file.place(), reason))?;
+        Ok(Some(text))
+    }
+}
+
+#[async_trait]
+impl Configurations for Kong {
+    async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
+        self.detect_version().await?;
+        let declarative = self.read_prepared_cached()?.home() != ConfigHome::Database;
+        let snapshot = self.read_snapshot(needs).await?;
+        Ok(KongSnapshot {
+            declarative,
+            ..snapshot
+        })
+    }
+
+    async fn read_entity(&self, id: &str) -> Option<serde_json::Value> {
+        self.patient_api().ok()?.entity(id).await.ok()?
+    }
+
+    fn schema_of(&self, release: &Digest) -> Option<Schema> {
+        self.schemas().get(release)
+    }
+
+    /// A hash that changes with Kong's plugin configurations, and with its declarative file.
+    async fn configuration_digest(&self) -> Result<u64, Failure> {
+        let api = self.patient_api()?;
+        if self.read_prepared_cached()?.home() == ConfigHome::Database {
+            return api.configuration_digest().await;
+        }
+        let mut hasher = DefaultHasher::new();
+        match self.read_loaded_version(&api).await? {
+            Some(version) => version.hash(&mut hasher),
+            None => api.configuration_digest().await?.hash(&mut hasher),
+        }
+        self.identity()
+            .rights
+            .read(&self.require_declarative_file()?)
+            .unwrap_or_default()
+            .hash(&mut hasher);
+        Ok(hasher.finish())
+    }
+
+    async fn validate(
+        &self,
+        body: &serde_json::Value,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        self.patient_api()?.validate(body).await
+    }
+
+    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+        // Check even an edit that leaves the file unchanged.
+        let kong_differs = true;
+        self.plan_declarative_edit(&self.open_declarative_file()?, edit, kong_differs)
+            .await
+            .map(drop)
+    }
+
+    /// Returns the entries of `edit` that Kong rejects, by id. If there are any, the file stays as
+    /// it was.
+    async fn declare(
+        &self,
+        edit: &Edit,
+        kong_differs: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let _change_guard = self.change_lock.lock().await;
+        self.wait_for_event_broker().await;
+        // Remember which entries of the file are kctl's.
+        self.record_managed_entries(
+            edit.put.iter().filter_map(|entry| entry.id.clone()),
+            &edit.delete,
+        )?;
+
+        let file = self.open_declarative_file()?;
+        let Some(text) = self
+            .plan_declarative_edit(&file, edit, kong_differs)
+            .await?
+        else {
+            // An earlier attempt may have ended between the load and the wait.
+            self.wait_for_rebuild(&file.text).await;
+            return Ok(BTreeMap::new());
+        };
+        // Write the text to a temporary file. `commit` below puts it in place.
+        let staged = if text == file.text {
+            None
+        } else {
+            Some(file.stage(&text)?)
+        };
+
+        // Kong comes first, so that the file never has a text that Kong cannot start with.
+        let api = self
+            .entities_api()?
+            .with_extra_time(time_to_load(text.len() as u64));
+        self.entity_state
+            .is_rebuild_over
+            .store(false, Ordering::Relaxed);
+        let load_result = api.load_declarative(&text).await;
+
+        let rejections = load_result.map_err(|failure| match failure.code {
+            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
+            _ => failure,
+        })?;
+        let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
+        if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
+            let reason = format!(
+                "Kong rejects another plugin configuration in it ({id}); \
+                 run `kong config parse` on it"
+            );
+            return Err(invalid(file.place(), reason));
+        }
+
+        if !rejections.is_empty() {
+            return Ok(rejections);
+        }
+        self.carry_root_over(edit, &file.text, &text);
+        if let Some(staged) = staged {
+            staged.commit()?;
+        }
+        self.wait_for_rebuild(&text).await;
+        Ok(BTreeMap::new())
+    }
+}

@@ -1,0 +1,251 @@
+//! Checks what a removal waits for besides its own deletions: a declarative configuration that
+//! still has the plugin, and data planes that have not loaded the deletions yet.
+//!
+//! An *entity* is a configuration of the plugin in Kong. In hybrid mode, Kong pushes the entities
+//! to its data planes; one that still runs an older configuration is *late*.
+//!
+//! To *detach* a plugin means to delete its entities. Kong cannot load a configuration with a
+//! plugin that is not enabled, so no node may drop the plugin before that. The caller repeats its
+//! *scan* for the plugin's entities until these checks pass.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use kctl_agent_core::gateway::{Entities as _, POSTED_CONFIG_NAME};
+use kctl_host::guarded::Place;
+use kctl_kong::admin_api::DataPlane;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, read_text};
+use kctl_kong::entities::ingress;
+use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::plural;
+use kctl_shared::spec::{Entity, Failure, LatePlane};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::Kong;
+
+/// Scans further apart than this belong to different removals.
+const MAX_SCAN_GAP: Duration = Duration::from_secs(30);
+
+const DECLARED_STRING: &str = "declarative_config_string";
+
+/// The progress of each removal that waits for data planes.
+#[derive(Debug, Default)]
+pub(crate) struct DetachWatches {
+    watches: Mutex<BTreeMap<PluginName, Watch>>,
+    /// Held while the record of the data planes is replaced.
+    pub recording: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Debug)]
+struct Watch {
+    /// Since when the plugin is no longer used.
+    unused_since: Option<Instant>,
+    scanned_at: Instant,
+}
+
+impl DetachWatches {
+    /// Records a scan that found entities of the plugin.
+    fn record_in_use(&self, plugin: &PluginName) {
+        self.update(plugin, |watch| watch.unused_since = None);
+    }
+
+    /// Records a scan that found no entity of the plugin. Returns the time since the first such
+    /// scan.
+    fn record_unused(&self, plugin: &PluginName) -> Duration {
+        self.update(plugin, |watch| {
+            watch
+                .unused_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+        })
+    }
+
+    /// Changes the record of a plugin. Starts with an empty record if the last scan was too long
+    /// ago.
+    fn update<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
+        let now = Instant::now();
+        let mut watches = self.watches.lock();
+        watches.retain(|_, watch| now - watch.scanned_at < MAX_SCAN_GAP);
+        let new = Watch {
+            unused_since: None,
+            scanned_at: now,
+        };
+        let watch = watches.entry(plugin.clone()).or_insert(new);
+        watch.scanned_at = now;
+        change(watch)
+    }
+}
+
+impl Kong {
+    /// The declarative configuration that the agent's next reload loads; `None` when it is in
+    /// neither a file nor a setting.
+    pub(crate) fn read_declared_plugins(
+        &self,
+        prepared: &KongEnv,
+    ) -> Result<Option<DeclarativePlugins>, Failure> {
+        self.read_declared_text(prepared)?
+            .map(|(text, place)| DeclarativePlugins::parse(text, place))
+            .transpose()
+    }
+
+    /// The text of that configuration, and its place for messages.
+    pub(super) fn read_declared_text(
+        &self,
+        prepared: &KongEnv,
+    ) -> Result<Option<(String, String)>, Failure> {
+        if let Some(file) = self.declarative_file_path(prepared) {
+            if let Ok(place) = Place::resolve(&file) {
+                // Remember where the path's symbolic links lead, so that a later edit notices if
+                // they were redirected. A redirection is harmless here: the file is only read, with
+                // the rights of Kong's user.
+                let _recorded = self.targets.check_and_record(&file, &place);
+            }
+            let text = read_text(&file, &self.identity().rights)?;
+            return Ok(Some((text, file.display().to_string())));
+        }
+        if !prepared.home().is_declarative() {
+            return Ok(None);
+        }
+        let Some(text) = self.declared_string(prepared)? else {
+            return Ok(None);
+        };
+        Ok(Some((text, DECLARED_STRING.into())))
+    }
+
+    /// The declarative configuration that is written into a setting instead of a file.
+    pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
+        let text = self.read_conf()?.conf.get(DECLARED_STRING);
+        Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
+    }
+
+    /// The error that tells the user where `plugin` is still declared, and what to do about it.
+    pub(super) fn still_declared_failure(
+        &self,
+        prepared: &KongEnv,
+        plugin: &PluginName,
+        entities: &[Entity],
+    ) -> Failure {
+        // If Kong's ingress controller posts the configuration, name the Kubernetes objects to
+        // change.
+        if let Some(advice) = ingress::Objects::of(entities).advice()
+            && self.is_posted(prepared)
+        {
+            let message = format!("{POSTED_CONFIG_NAME} still configures {plugin}: {advice}");
+            return Failure::new(Code::DECLARED_IN_FILE, message);
+        }
+
+        let managed_ids = self.managed_entries();
+        let foreign: Vec<&Entity> = entities
+            .iter()
+            .filter(|entity| !managed_ids.contains(&entity.id))
+            .collect();
+        if foreign.is_empty()
+            && let Some(file) = self.declarative_file_path(prepared)
+        {
+            let message = format!(
+                "{} still has {} of {plugin}, which kctl wrote and deletes under --own-config",
+                file.display(),
+                plural::count(entities.len(), "configuration")
+            );
+            return Failure::new(Code::DECLARED_IN_FILE, message);
+        }
+
+        let mut uses: Vec<String> = foreign
+            .iter()
+            .take(MAX_NAMED)
+            .map(|entity| match entity.target.as_str() {
+                "" => "global".to_owned(),
+                target => target.to_owned(),
+            })
+            .collect();
+        if foreign.len() > MAX_NAMED {
+            uses.push(format!("and {} more", foreign.len() - MAX_NAMED));
+        }
+        let (place, advice) = match self.read_declared_plugins(prepared) {
+            Ok(Some(declared)) => (
+                declared.place,
+                "remove it there; kctl then reloads Kong and continues",
+            ),
+            _ => (
+                POSTED_CONFIG_NAME.to_owned(),
+                "post a configuration without it; kctl then continues",
+            ),
+        };
+        let message = format!(
+            "{place} still configures {plugin} ({}): {advice}",
+            uses.join("; ")
+        );
+        Failure::new(Code::DECLARED_IN_FILE, message)
+    }
+
+    /// Takes the `entities` of the latest scan, and does one of two things:
+    ///
+    /// - Before the deletion, it records what each data plane runs, and returns none of them.
+    /// - After the deletion, it returns the late data planes, which must not drop the plugin yet.
+    ///
+    /// It fails with `DATA_PLANE_BEHIND` while a write may still be on its way to them, which takes
+    /// up to `push_time`.
+    pub(super) async fn find_planes_with_plugin(
+        &self,
+        plugin: &PluginName,
+        entities: &[Entity],
+        push_time: Duration,
+    ) -> Result<Vec<LatePlane>, Failure> {
+        let planes = self.data_planes().await?;
+        if planes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let waiting_error = |what: &str| {
+            let message = format!(
+                "waiting up to {} s until the data planes have the configuration {what}",
+                push_time.as_secs()
+            );
+            Err(Failure::new(Code::DATA_PLANE_BEHIND, message))
+        };
+
+        // While entities exist, record what the data planes run. That identifies the late ones
+        // after the deletion.
+        if !entities.is_empty() {
+            // Wait for a recent write to arrive, or the recorded hashes could be from before the
+            // plugin was configured. The deletion would bring the same hashes back, and every data
+            // plane would seem to be late.
+            if entities
+                .iter()
+                .any(|entity| age(entity).is_some_and(|age| age < push_time))
+            {
+                return waiting_error(&format!("of {plugin} that was just written"));
+            }
+            self.record_data_planes().await?;
+            self.entity_state.detach_watches.record_in_use(plugin);
+            return Ok(Vec::new());
+        }
+
+        // The entities are gone. Give connected data planes time for the push before any of them
+        // counts as late.
+        let unused_for = self.entity_state.detach_watches.record_unused(plugin);
+        if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
+            return waiting_error(&format!("without {plugin}"));
+        }
+        self.find_late_data_planes().await
+    }
+}
+
+/// For how long Kong has had this version of the entity.
+fn age(entity: &Entity) -> Option<Duration> {
+    let body: Value = serde_json::from_str(&entity.body).ok()?;
+    let written = body["updated_at"]
+        .as_f64()
+        .or(body["created_at"].as_f64())?;
+    let written = SystemTime::UNIX_EPOCH + Duration::try_from_secs_f64(written).ok()?;
+    // An entity from the future has the age 0.
+    Some(
+        SystemTime::now()
+            .duration_since(written)
+            .unwrap_or_default(),
+    )
+}

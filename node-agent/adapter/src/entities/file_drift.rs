@@ -1,0 +1,126 @@
+//! Finds out what a Kong without a database would lose by loading its declarative file.
+//!
+//! `POST /config` and a reload both replace the whole configuration. So entities that others posted
+//! would vanish, and edits of the file that its owner has not loaded would take effect.
+
+use std::collections::BTreeSet;
+
+use kctl_kong::admin_api::AdminApi;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::declarative_plugins::invalid;
+use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities};
+use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use md5::{Digest as _, Md5};
+
+use super::listings::time_to_load;
+use crate::Kong;
+
+impl Kong {
+    /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins.
+    /// The file may have more than Kong, because its owner cannot load a configuration before its
+    /// plugin is installed.
+    ///
+    /// # Errors
+    /// `DECLARATIVE_CONFIG_DIFFERS`.
+    pub(crate) async fn check_reload_keeps_entities(
+        &self,
+        prepared: &KongEnv,
+        removed: &BTreeSet<PluginName>,
+    ) -> Result<(), Failure> {
+        let Ok(Some(declared)) = self.read_declared_plugins(prepared) else {
+            return Ok(());
+        };
+        let Some(api) = self.admin_api(prepared) else {
+            return Ok(());
+        };
+        // Nothing can be posted to an Admin API that is down or broken, and this reload may be what
+        // repairs it.
+        if self.running_processes().is_err()
+            || has_loaded(&api, &declared.text).await.unwrap_or(true)
+        {
+            return Ok(());
+        }
+
+        let api = api.with_extra_time(time_to_load(declared.text.len() as u64));
+        let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
+        losses.retain(|difference| {
+            let is_removed = removed
+                .iter()
+                .any(|name| Some(name.as_str()) == difference.plugin.as_deref());
+            matches!(
+                difference.kind,
+                DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
+            ) && !is_removed
+        });
+        ensure_no_differences(&declared.place, &losses)
+    }
+}
+
+/// Checks that loading `edited`, which `edit` made of `former`, changes only what `edit` names.
+///
+/// # Errors
+/// `DECLARATIVE_CONFIG_DIFFERS`.
+pub(super) async fn check_only_edit_takes_effect(
+    edit: &Edit,
+    api: &AdminApi,
+    place: &str,
+    former: &str,
+    edited: &str,
+) -> Result<(), Failure> {
+    if has_loaded(api, former).await? {
+        return Ok(());
+    }
+    ensure_no_differences(
+        place,
+        &edit.drop_planned_differences(find_differences(api, place, edited).await?),
+    )
+}
+
+/// Whether Kong has loaded exactly this text.
+async fn has_loaded(api: &AdminApi, text: &str) -> Result<bool, Failure> {
+    Ok(api.configuration_hash().await? == Some(hash_like_kong(text)))
+}
+
+pub(super) fn hash_like_kong(text: &str) -> String {
+    hex::encode(Md5::digest(text))
+}
+
+async fn find_differences(
+    api: &AdminApi,
+    place: &str,
+    text: &str,
+) -> Result<Vec<Difference>, Failure> {
+    let file = declarative::read(text).map_err(|reason| invalid(place, reason))?;
+    let running = api.export_config().await?;
+    let file = Entities::new(&file);
+    let running = Entities::new(&running);
+    Ok(declarative::find_differences(
+        &file,
+        &running,
+        &api.schemas_of(&running).await?,
+    ))
+}
+
+fn ensure_no_differences(place: &str, differences: &[Difference]) -> Result<(), Failure> {
+    if differences.is_empty() {
+        return Ok(());
+    }
+
+    let mut descriptions: Vec<String> = differences
+        .iter()
+        .take(MAX_NAMED)
+        .map(ToString::to_string)
+        .collect();
+    if differences.len() > MAX_NAMED {
+        descriptions.push(format!("and {} more", differences.len() - MAX_NAMED));
+    }
+    let message = format!(
+        "Kong runs another configuration than {place} ({}), so kctl does not load it; \
+         add to it what was posted to /config, or load it yourself with `kong reload`",
+        descriptions.join("; ")
+    );
+    Err(Failure::new(Code::DECLARATIVE_CONFIG_DIFFERS, message))
+}

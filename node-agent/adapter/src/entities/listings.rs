@@ -1,0 +1,156 @@
+//! Lists the entities of a Kong without a database only once for each configuration that it loads.
+//!
+//! One change is compared several times, and a complete listing costs Kong half as much as loading
+//! its whole file.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong::admin_api::{AdminApi, Root};
+use kctl_kong::process::{ProcessId, ProcessTree};
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{ConfigHome, Failure};
+
+use super::file_drift::hash_like_kong;
+use crate::Kong;
+
+/// The slowest that Kong loads a declarative file, on a busy machine.
+const LOADED_BYTES_PER_SECOND: u64 = 10_000;
+
+/// Identifies the entities that Kong lists.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LoadedVersion {
+    hash: String,
+    /// New workers may have other schemas, and so show other defaults for the same text.
+    workers: Vec<ProcessId>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Listings {
+    entities: tokio::sync::Mutex<Option<Listing>>,
+    root: parking_lot::Mutex<Option<(LoadedVersion, Root)>>,
+}
+
+#[derive(Debug)]
+struct Listing {
+    version: LoadedVersion,
+    needs: RequiredData,
+    snapshot: KongSnapshot,
+}
+
+impl Kong {
+    /// A client that has time for Kong to load the declarative file. Any request may reach the
+    /// worker that is busy with that.
+    pub(super) fn patient_api(&self) -> Result<AdminApi, Failure> {
+        let file = self.declarative_file_path(&*self.read_prepared_cached()?);
+        let bytes = file
+            .and_then(|path| fs::metadata(path).ok())
+            .map_or(0, |metadata| metadata.len());
+        Ok(self.entities_api()?.with_extra_time(time_to_load(bytes)))
+    }
+
+    /// `None` if nothing tells whether Kong's entities have changed.
+    pub(super) async fn read_loaded_version(
+        &self,
+        api: &AdminApi,
+    ) -> Result<Option<LoadedVersion>, Failure> {
+        let prepared = self.read_prepared_cached()?;
+        // Before 3.0, Kong does not store the hash and the entities in one transaction.
+        if prepared.home() == ConfigHome::Database
+            || prepared.dialect.version < KongVersion::new(3, 0, 0)
+        {
+            return Ok(None);
+        }
+        let Some(tree) = ProcessTree::of(self.prefix()).filter(ProcessTree::is_settled) else {
+            return Ok(None);
+        };
+        let workers = tree.serving().collect();
+        Ok(api
+            .configuration_hash()
+            .await?
+            .map(|hash| LoadedVersion { hash, workers }))
+    }
+
+    /// Reuses the last answer to `GET /` if it still holds. Kong reads all plugin entities for it.
+    pub(crate) async fn read_root(&self, api: &AdminApi) -> Result<Root, Failure> {
+        let version = match self.read_loaded_version(api).await {
+            Ok(Some(version)) => version,
+            Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
+            Ok(None) | Err(_) => return api.root().await,
+        };
+        let last = &self.entity_state.listings.root;
+        if let Some((last_version, root)) = &*last.lock()
+            && *last_version == version
+        {
+            return Ok(root.clone());
+        }
+        let root = api.root().await?;
+        if self.read_loaded_version(api).await?.as_ref() == Some(&version) {
+            *last.lock() = Some((version, root.clone()));
+        }
+        Ok(root)
+    }
+
+    /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
+    /// unless the edit may have ended the use of a plugin.
+    pub(super) fn carry_root_over(&self, edit: &Edit, former: &str, edited: &str) {
+        if let Some((version, root)) = &mut *self.entity_state.listings.root.lock()
+            && edit.delete.is_empty()
+            && edit.withdraw.is_empty()
+            && version.hash == hash_like_kong(former)
+        {
+            version.hash = hash_like_kong(edited);
+            root.enabled
+                .extend(edit.put.iter().map(|entry| entry.name.clone()));
+        }
+    }
+
+    /// The plugins that `text` configures, if Kong has loaded this text and named them.
+    pub(super) fn recall_plugins_of(&self, text: &str) -> Option<BTreeSet<String>> {
+        let last = self.entity_state.listings.root.lock();
+        let (version, root) = last.as_ref()?;
+        (version.hash == hash_like_kong(text)).then(|| root.enabled.clone())
+    }
+
+    /// Reuses the last listing if it still holds.
+    pub(super) async fn read_snapshot(
+        &self,
+        needs: &RequiredData,
+    ) -> Result<KongSnapshot, Failure> {
+        let api = self.patient_api()?;
+        let Some(version) = self.read_loaded_version(&api).await? else {
+            return api.configuration(needs).await;
+        };
+
+        let mut last = self.entity_state.listings.entities.lock().await;
+        if let Some(listing) = &*last
+            && listing.version == version
+            && listing.needs == *needs
+        {
+            return Ok(listing.snapshot.clone());
+        }
+        let snapshot = match last.take().filter(|listing| listing.version == version) {
+            Some(mut listing) => {
+                api.complete(&mut listing.snapshot, needs).await?;
+                listing.snapshot
+            }
+            None => api.configuration(needs).await?,
+        };
+        if self.read_loaded_version(&api).await?.as_ref() == Some(&version) {
+            *last = Some(Listing {
+                version,
+                needs: needs.clone(),
+                snapshot: snapshot.clone(),
+            });
+        }
+        Ok(snapshot)
+    }
+}
+
+pub(super) fn time_to_load(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / LOADED_BYTES_PER_SECOND)
+}

@@ -1,0 +1,254 @@
+//! Guards and observes a Kong that has neither a database nor a declarative file, such as a pod of
+//! the ingress controller.
+//!
+//! Its configuration is posted to `/config` and survives a reload. If that reload drops a plugin
+//! that the configuration uses, Kong reports success and then serves no request. The
+//! configuration's hash stays the same, so the controller does not repair this. The cached
+//! configuration of a data plane survives a reload too.
+//!
+//! So the agent checks before and after each reload that these configurations use no dropped
+//! plugin. `prepared` is the settings that `kong prepare` last wrote.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kctl_agent_core::gateway::POSTED_CONFIG_NAME;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::admin_api::listen::{Listener, Server};
+use kctl_kong::admin_api::{AdminApi, Readiness};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::Kong;
+use crate::changes::preconditions::in_use_failure;
+
+/// Shortest time between two scans for the same plugins. A controller may post every few seconds.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What to do if the Admin API answers with 5xx.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfBroken {
+    Wait,
+    /// Reload anyway, to repair the Admin API. While the API is broken, no new configuration can be
+    /// posted.
+    Reload,
+}
+
+/// What earlier observations have found out about such a Kong.
+#[derive(Debug, Default)]
+pub(crate) struct PostedCache {
+    /// Kong has been ready at least once since the agent started.
+    was_ready: AtomicBool,
+    scan: Mutex<Option<Scan>>,
+}
+
+/// The last search for the Kubernetes objects that configure `plugins`.
+#[derive(Debug)]
+struct Scan {
+    at: Instant,
+    /// Kong's hash of its configuration at that time.
+    hash: Option<String>,
+    plugins: BTreeSet<String>,
+    /// What the user must delete, by plugin.
+    advice: BTreeMap<String, String>,
+}
+
+impl Kong {
+    /// Whether this Kong gets its configuration only through `POST /config`.
+    pub(crate) fn is_posted(&self, prepared: &KongEnv) -> bool {
+        prepared.home() == ConfigHome::Posted
+            && prepared.listener(Server::Admin) != Listener::Off
+            && self.declarative_file_path(prepared).is_none()
+            && matches!(self.declared_string(prepared), Ok(None))
+    }
+
+    /// The plugins that Kong may run now, and that the list `names` lacks.
+    fn plugins_dropped_by(&self, prepared: &KongEnv, names: &[String]) -> BTreeSet<String> {
+        let mut running = prepared
+            .dialect
+            .expand_bundled(&prepared.plugins().unwrap_or_default());
+        // During an unfinished edit of the list, Kong may run the old or the new names.
+        running.extend(self.state_file.snapshot().unproven_names());
+        &running - &prepared.dialect.expand_bundled(names)
+    }
+
+    /// Checks that a reload with the list `names` drops no plugin that the posted or cached
+    /// configuration uses.
+    ///
+    /// # Errors
+    /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
+    pub(crate) async fn check_posted_config_allows(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+        if_broken: IfBroken,
+    ) -> Result<(), Failure> {
+        let dropped = self.plugins_dropped_by(prepared, names);
+        self.ensure_unused_by_data_plane(prepared, &dropped)?;
+
+        if dropped.is_empty() || !self.is_posted(prepared) {
+            return Ok(());
+        }
+
+        let uses = match self.entities_api() {
+            Ok(api) => api.find_uses(&dropped).await,
+            Err(failure) => Err(failure),
+        };
+        match uses {
+            Ok(uses) if uses.is_empty() => Ok(()),
+            Ok(uses) => {
+                let advice = uses.values().find_map(|objects| objects.advice());
+                Err(in_use_failure(
+                    &uses.into_keys().collect(),
+                    POSTED_CONFIG_NAME,
+                    advice,
+                ))
+            }
+            Err(failure)
+                if failure.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload =>
+            {
+                Ok(())
+            }
+            Err(failure) => {
+                let message = format!(
+                    "kctl cannot read {POSTED_CONFIG_NAME}, so it does not reload Kong without \
+                     {}: {}",
+                    join_names(&Vec::from_iter(dropped)),
+                    failure.message
+                );
+                Err(Failure::new(failure.code, message))
+            }
+        }
+    }
+
+    /// Fails if this node's cached data plane configuration uses one of the `dropped` plugins.
+    fn ensure_unused_by_data_plane(
+        &self,
+        prepared: &KongEnv,
+        dropped: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let cached = self
+            .entity_state
+            .config_cache
+            .names(self.prefix(), prepared);
+        let still_used: BTreeSet<String> = cached.intersection(dropped).cloned().collect();
+        if still_used.is_empty() {
+            return Ok(());
+        }
+        let advice = "delete it on the control plane, and see that this node is connected to it";
+        Err(in_use_failure(
+            &still_used,
+            "this data plane's cached configuration",
+            Some(advice.to_owned()),
+        ))
+    }
+
+    /// Checks after a reload that the configuration uses no removed plugin. The old workers may
+    /// have accepted such a configuration during the reload.
+    ///
+    /// # Errors
+    /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
+    pub(crate) async fn check_posted_config_loads(
+        &self,
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+    ) -> Result<(), Failure> {
+        if wanted.unlisted.is_empty() || !self.is_posted(prepared) {
+            return Ok(());
+        }
+        let Some(api) = self.admin_api(prepared) else {
+            return Ok(());
+        };
+
+        let mut used = api.root().await?.enabled;
+        used.retain(|name| wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
+        if used.is_empty() {
+            Ok(())
+        } else {
+            Err(in_use_failure(&used, POSTED_CONFIG_NAME, None))
+        }
+    }
+
+    /// Whether Kong is unready only because it has never had a configuration. Also remembers a Kong
+    /// that is ready, so that all later calls return false.
+    pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
+        let is_ready = readiness == Some(&Readiness::Ready);
+        let was_ready = self
+            .entity_state
+            .posted_cache
+            .was_ready
+            .fetch_or(is_ready, Ordering::Relaxed);
+        !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
+    }
+
+    /// Reports whether Kong still waits for its first configuration, and how to remove each plugin
+    /// that is `in_use`.
+    pub(crate) async fn observe_posted(
+        &self,
+        prepared: &KongEnv,
+        readiness: Option<&Readiness>,
+        in_use: &BTreeSet<String>,
+    ) -> PostedConfig {
+        let advice = self
+            .find_removal_advice(prepared, in_use)
+            .await
+            .unwrap_or_default();
+        PostedConfig {
+            awaited: self.awaits_config(readiness),
+            advice,
+        }
+    }
+
+    /// Advice on which Kubernetes objects to delete, by plugin. Scans only after the configuration
+    /// has changed.
+    async fn find_removal_advice(
+        &self,
+        prepared: &KongEnv,
+        plugins: &BTreeSet<String>,
+    ) -> Option<BTreeMap<String, String>> {
+        if plugins.is_empty() {
+            return None;
+        }
+        let api = self.admin_api(prepared)?;
+        let mut cache = self.entity_state.posted_cache.scan.lock().await;
+        if let Some(scan) = cache.as_ref()
+            && scan.plugins == *plugins
+            && scan.at.elapsed() < RESCAN_INTERVAL
+        {
+            return Some(scan.advice.clone());
+        }
+
+        let previous = cache.take().filter(|scan| scan.plugins == *plugins);
+        *cache = refresh_scan(previous, &api, plugins).await;
+        cache.as_ref().map(|scan| scan.advice.clone())
+    }
+}
+
+/// Scans for `plugins`, unless Kong's configuration still has the hash of the `previous` scan.
+async fn refresh_scan(
+    previous: Option<Scan>,
+    api: &AdminApi,
+    plugins: &BTreeSet<String>,
+) -> Option<Scan> {
+    let hash = api.configuration_hash().await.ok()?;
+    let advice = match previous {
+        Some(scan) if hash.is_some() && scan.hash == hash => scan.advice,
+        _ => {
+            let uses = api.find_uses(plugins).await.ok()?;
+            uses.into_iter()
+                .filter_map(|(plugin, objects)| Some((plugin, objects.advice()?)))
+                .collect()
+        }
+    };
+    Some(Scan {
+        at: Instant::now(),
+        hash,
+        plugins: plugins.clone(),
+        advice,
+    })
+}

@@ -1,0 +1,128 @@
+//! Waits until Kong's workers use a declarative configuration that Kong has just accepted.
+//!
+//! Kong answers `POST /config` first. Then each worker rebuilds its router and its plugins, which
+//! takes longer with more routes. No API tells when that is over. But a worker computes without a
+//! pause while it rebuilds. So if a worker sleeps after the event, its rebuild is over.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kctl_host::guarded;
+use kctl_kong::conf::kong_env::REBUILD_MARGIN_MS;
+use kctl_kong::installation::resolve::find_handler;
+use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
+use tokio::time::{sleep, timeout};
+
+use super::listings::time_to_load;
+use crate::Kong;
+
+/// A worker that has sent many events pauses this long before the next one.
+const EVENT_THROTTLE: Duration = Duration::from_millis(50);
+/// Workers may sleep while the event is on its way. It has three stations: the worker that took
+/// the request, the event broker, and all workers.
+const STATIONS: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Traffic may never let a worker sleep. The wait then ends after this time, plus the slowest load
+/// of the file divided by [`REBUILDS_PER_LOAD`].
+const MIN_LIMIT: Duration = Duration::from_secs(1);
+const REBUILDS_PER_LOAD: u32 = 10;
+
+impl Kong {
+    /// Comes before every write, because the workers rebuild only if they get its event.
+    pub(super) async fn wait_for_event_broker(&self) {
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            event_broker::wait_until_connected(&tree).await;
+        }
+    }
+
+    /// Returns at once if this agent has waited since it last posted a configuration.
+    pub(super) async fn wait_for_rebuild(&self, text: &str) {
+        let is_over = &self.entity_state.is_rebuild_over;
+        if is_over.load(Ordering::Relaxed) {
+            return;
+        }
+        let earliest_event = sleep(EVENT_THROTTLE);
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
+            // A worker also sleeps while it waits for a vault, for DNS, or for a plugin's peer.
+            let may_use_network = text.contains("{vault://")
+                || text.contains("targets")
+                || self.may_have_configure_handler();
+            earliest_event.await;
+            wait_until_idle(&tree, limit).await;
+            if may_use_network {
+                sleep(Duration::from_millis(REBUILD_MARGIN_MS)).await;
+                wait_until_idle(&tree, limit).await;
+            }
+        }
+        is_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Kong calls each plugin's `configure` before it uses the rebuilt plugins.
+    fn may_have_configure_handler(&self) -> bool {
+        let Ok(prepared) = self.read_prepared_cached() else {
+            return true;
+        };
+        let lua_path = prepared.lua_path();
+        let directory = self.working_dir();
+        let mut custom_plugins = prepared.plugins().unwrap_or_default();
+        custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
+        custom_plugins.iter().any(|name| {
+            find_handler(lua_path, &directory, name)
+                .and_then(|handler| guarded::read_to_string(handler).ok())
+                .is_none_or(|source| source.contains("configure"))
+        })
+    }
+}
+
+async fn wait_until_idle(tree: &ProcessTree, limit: Duration) {
+    let all_stations = async {
+        for _ in 0..STATIONS {
+            wait_until_each_has_slept(tree.serving().collect()).await;
+        }
+    };
+    if timeout(limit, all_stations).await.is_err() {
+        tracing::warn!(
+            ?limit,
+            "a worker is still busy, and may not serve the configurations yet"
+        );
+    }
+}
+
+async fn wait_until_each_has_slept(mut workers: Vec<ProcessId>) {
+    while !workers.is_empty() {
+        sleep(POLL_INTERVAL).await;
+        workers.retain(|worker| process::is_busy(*worker));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::Signal;
+    use tokio::process::Command;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wait_lasts_until_the_worker_sleeps() {
+        let child = Command::new("sleep")
+            .arg("600")
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let pid = i32::try_from(child.id().unwrap()).unwrap();
+        let started = procfs::process::Process::new(pid)
+            .unwrap()
+            .stat()
+            .unwrap()
+            .starttime;
+        let wait = || wait_until_each_has_slept(vec![ProcessId { pid, started }]);
+
+        process::signal(pid, Signal::STOP);
+        assert!(timeout(POLL_INTERVAL * 10, wait()).await.is_err());
+
+        process::signal(pid, Signal::CONT);
+        assert!(timeout(Duration::from_secs(60), wait()).await.is_ok());
+    }
+}

@@ -1,0 +1,39 @@
+//! Observes the node's Kong without changing it.
+
+pub(crate) mod dialect;
+mod observe;
+pub(crate) mod servers;
+pub(crate) mod upgrade;
+pub(crate) mod users_servers;
+
+use async_trait::async_trait;
+use kctl_agent_core::gateway::{KongObservation, Runtime};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong::process::{ProcessTree, supervised};
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+#[async_trait]
+impl Runtime for Kong {
+    async fn observe(&self) -> KongObservation {
+        let observation = self.build_observation().await;
+        supervised::wait_if_stopping(
+            self.prefix(),
+            observation.trouble.is_some() || !observation.facts.ready,
+        )
+        .await;
+        observation
+    }
+
+    fn old_workers(&self) -> u32 {
+        let count = ProcessTree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        self.detect_version().await?;
+        self.unless_stopping(self.prove_current_state(wanted).await)
+            .await
+    }
+}

@@ -1,0 +1,250 @@
+//! Detects which Kong the node has, and caches the result until its files or its master change.
+//!
+//! | Cached value | Source | Out of date after a change of |
+//! |---|---|---|
+//! | Version | `kong version` | Kong's files, or its master process |
+//! | *Distribution*: bundled plugins, Lua search path | A second command | Kong's files |
+//! | *Shipped* rocks and modules | Kong's LuaRocks tree | Its rocks, or the distribution |
+//!
+//! A *stamp* is a hash of the metadata of files, which reveals such a change.
+//!
+//! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::Installation;
+use kctl_kong::installation::distribution::Distribution;
+use kctl_kong::process::{ProcessId, ProcessTree};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongLibraries};
+
+use crate::Kong;
+
+/// Identifies the files and the master that an answer is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp {
+    files: u64,
+    master: Option<ProcessId>,
+}
+
+/// A cached value, with the stamp of the files that it came from.
+#[derive(Clone, Debug)]
+struct Stamped<T> {
+    stamp: u64,
+    value: T,
+}
+
+/// The answer of `kong version`, with the stamp for which it is valid.
+#[derive(Debug)]
+pub(crate) struct VersionAnswer {
+    installation: Installation,
+    /// `None` makes the next detection ask again: a later `kong version` has failed, or
+    /// [`Kong::warm_up`] has not got the distribution.
+    stamp: Option<Stamp>,
+    dialect: Dialect,
+    distribution: Option<Stamped<Distribution>>,
+    shipped: Option<Stamped<Arc<KongLibraries>>>,
+}
+
+impl VersionAnswer {
+    fn has_distribution_for(&self, stamp: Stamp) -> bool {
+        self.distribution
+            .as_ref()
+            .is_some_and(|cached| cached.stamp == stamp.files)
+    }
+}
+
+impl Kong {
+    /// The cached dialect. Before the first detection, it is that of the newest Kong.
+    pub(crate) fn dialect(&self) -> Dialect {
+        self.version_answer
+            .lock()
+            .as_ref()
+            .map_or_else(Dialect::default, |answer| answer.dialect.clone())
+    }
+
+    /// The dialect of this Kong. Runs `kong version` if the last answer is no longer valid.
+    ///
+    /// # Errors
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
+    /// `KONG_VERSION_UNSUPPORTED`.
+    pub(crate) async fn detect_version(&self) -> Result<Dialect, Failure> {
+        if let Some(answer) = &*self.version_answer.lock()
+            && answer.stamp == Some(self.stamp(&answer.installation))
+        {
+            return Ok(answer.dialect.clone());
+        }
+        self.redetect_version().await
+    }
+
+    /// As [`Self::detect_version`], but always runs the command.
+    pub(super) async fn redetect_version(&self) -> Result<Dialect, Failure> {
+        let installation = Installation::of(&self.config.bin);
+        let stamp = self.stamp(&installation);
+        let dialect = self
+            .run_version()
+            .await
+            .inspect_err(|_| self.invalidate_version())?;
+
+        let mut answer = VersionAnswer {
+            installation,
+            stamp: Some(stamp),
+            dialect,
+            distribution: None,
+            shipped: None,
+        };
+
+        // Asking for the distribution costs more, so reuse the previous one. It also stays if the
+        // query for a newer one fails.
+        if let Some(previous) = &*self.version_answer.lock()
+            && previous.dialect.version == answer.dialect.version
+        {
+            answer.distribution.clone_from(&previous.distribution);
+            answer.shipped.clone_from(&previous.shipped);
+        }
+        if !answer.has_distribution_for(stamp)
+            && let Some(value) = self.query_distribution(&answer.dialect).await
+        {
+            answer.distribution = Some(Stamped {
+                stamp: stamp.files,
+                value,
+            });
+            // The shipped modules were found with the former search path.
+            answer.shipped = None;
+        }
+        if let Some(distribution) = &answer.distribution {
+            answer.dialect.bundled = distribution.value.bundled.clone();
+        }
+
+        let dialect = answer.dialect.clone();
+        *self.version_answer.lock() = Some(answer);
+        Ok(dialect)
+    }
+
+    fn invalidate_version(&self) {
+        if let Some(answer) = &mut *self.version_answer.lock() {
+            answer.stamp = None;
+        }
+    }
+
+    async fn query_distribution(&self, dialect: &Dialect) -> Option<Distribution> {
+        Distribution::ask(
+            &self.plain_cli(),
+            self.prefix(),
+            dialect,
+            self.limits.command,
+        )
+        .await
+    }
+
+    /// Fills the cache by asking for the version and the distribution concurrently, so that a
+    /// command with `--local` starts faster. Ignores errors; they show when the agent asks again.
+    ///
+    /// If the command changes plugins (`for_change`), this also starts to render Kong's settings in
+    /// the background, because the change will need them.
+    pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
+        let installation = Installation::of(&self.config.bin);
+        // The version is not known yet, so ask for the distribution as if Kong were the newest.
+        let newest = Dialect::default();
+        let stamp = self.stamp(&installation);
+        let version = async {
+            let Ok(dialect) = self.run_version().await else {
+                return;
+            };
+            *self.version_answer.lock() = Some(VersionAnswer {
+                installation,
+                stamp: None,
+                dialect,
+                distribution: None,
+                shipped: None,
+            });
+            if for_change {
+                let kong = self.clone();
+                tokio::spawn(async move { kong.render_ahead().await });
+            }
+        };
+        let ((), distribution) = tokio::join!(version, self.query_distribution(&newest));
+
+        // The cached answer gets its stamp, and so becomes valid, only if both commands succeeded.
+        if let (Some(answer), Some(distribution)) = (&mut *self.version_answer.lock(), distribution)
+        {
+            answer.dialect.bundled = distribution.bundled.clone();
+            answer.stamp = Some(stamp);
+            answer.distribution = Some(Stamped {
+                stamp: stamp.files,
+                value: distribution,
+            });
+        }
+    }
+
+    /// Runs `kong version` and nothing else, without the cache.
+    ///
+    /// # Errors
+    /// Those of running Kong; `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
+    pub async fn run_version(&self) -> Result<Dialect, Failure> {
+        let cli = self.plain_cli();
+        let output = cli
+            .run(&["version"], &Environment::new(), self.limits.command)
+            .await?;
+        if !output.succeeded() {
+            let message = format!(
+                "`kong version` failed, so Kong's version is unknown: {}",
+                output.failure_reason()
+            );
+            return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
+        }
+        Dialect::of(&output.stdout)
+    }
+
+    /// When Kong's files were installed or last replaced.
+    pub(crate) fn installed_at(&self) -> SystemTime {
+        self.version_answer
+            .lock()
+            .as_ref()
+            .map_or(SystemTime::UNIX_EPOCH, |answer| {
+                answer.installation.changed_at()
+            })
+    }
+
+    /// A number that changes with Kong's files, and with the rocks in its tree.
+    pub(super) fn installation_stamp(&self) -> u64 {
+        let cache = self.version_answer.lock();
+        cache.as_ref().map_or(0, |answer| {
+            answer.installation.stamp() ^ answer.installation.rocks_stamp()
+        })
+    }
+
+    /// The rocks and modules that Kong ships. Reads them again only after its tree changed.
+    pub(super) fn shipped(&self) -> Arc<KongLibraries> {
+        let Some(answer) = &mut *self.version_answer.lock() else {
+            return Arc::default();
+        };
+        let stamp = answer.installation.rocks_stamp();
+        if let Some(cached) = &answer.shipped
+            && cached.stamp == stamp
+        {
+            return cached.value.clone();
+        }
+
+        let search_path = match &answer.distribution {
+            Some(distribution) => distribution.value.search_path.as_slice(),
+            None => &[],
+        };
+        let shipped = Arc::new(answer.installation.shipped(&answer.dialect, search_path));
+        answer.shipped = Some(Stamped {
+            stamp,
+            value: shipped.clone(),
+        });
+        shipped
+    }
+
+    fn stamp(&self, installation: &Installation) -> Stamp {
+        Stamp {
+            files: installation.stamp(),
+            master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
+        }
+    }
+}

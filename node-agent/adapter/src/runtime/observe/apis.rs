@@ -1,0 +1,194 @@
+//! Adds the answers of Kong's HTTP APIs to an observation.
+//!
+//! The Admin API tells the version, the loaded plugins and those in use (`GET /`). The Status API
+//! tells whether Kong is ready. A node may lack either API, and neither is asked while Kong's
+//! database is down. If Kong cannot tell the loaded plugins for these reasons, they are inferred.
+//!
+//! `prepared` is the settings that `kong prepare` last wrote. The *proof* is the agent's record of
+//! the plugins that it verified after its last reload. An observation's `trouble` is its first
+//! failure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join;
+use kctl_agent_core::gateway::KongObservation;
+use kctl_kong::admin_api::listen::{Listener, Server};
+use kctl_kong::admin_api::{Readiness, Root};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{ConfigHome, Failure};
+use tokio::time::Instant;
+
+use crate::Kong;
+use crate::changes::prove::check_workers_loaded;
+
+/// How long an answer that Kong is ready is reused.
+const READINESS_TTL: Duration = Duration::from_millis(200);
+
+/// The answers of Kong's APIs. A field is `None` if its API is missing or was not asked.
+#[derive(Default)]
+struct ApiAnswers {
+    root: Option<Result<Root, Failure>>,
+    readiness: Option<Readiness>,
+    /// The agent stopped waiting, because the workers crash or hang.
+    gave_up: bool,
+}
+
+impl ApiAnswers {
+    /// Stands in for the answers of workers that crash or hang.
+    fn given_up(has_admin_api: bool) -> Self {
+        let message = "Kong's workers crash or hang, and do not answer";
+        let failure = Failure::new(Code::ADMIN_API_UNREACHABLE, message);
+        Self {
+            root: has_admin_api.then_some(Err(failure)),
+            readiness: None,
+            gave_up: true,
+        }
+    }
+}
+
+impl Kong {
+    /// Asks both APIs, and records what Kong has loaded and whether it is ready.
+    pub(super) async fn observe_apis(&self, prepared: &KongEnv, observation: &mut KongObservation) {
+        let ApiAnswers {
+            root,
+            readiness,
+            gave_up,
+        } = self
+            .unless_unresponsive(prepared, self.ask_apis(prepared))
+            .await
+            .unwrap_or_else(|| ApiAnswers::given_up(observation.facts.has_admin_api));
+
+        let is_unreachable =
+            matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
+        observation.is_unresponsive = gave_up || (is_unreachable && self.has_broken_workers());
+        self.observe_loaded_plugins(prepared, root, observation);
+
+        // A certificate may be why the Status API did not answer.
+        if readiness.is_none()
+            && observation.trouble.is_none()
+            && !gave_up
+            && let Some(api) = self.status_api(prepared)
+        {
+            observation.trouble = api.check_certificates().await.err();
+        }
+
+        // This is set only on a node that gets its configuration through `POST /config`.
+        if let Some(posted) = &mut observation.facts.posted {
+            *posted = self
+                .observe_posted(prepared, readiness.as_ref(), &observation.facts.in_use)
+                .await;
+        }
+
+        observation.facts.ready = match readiness {
+            Some(Readiness::Ready) => true,
+            Some(Readiness::NotReady(_)) => false,
+            // The Status API cannot tell. Kong counts as ready if its plugins are known.
+            Some(Readiness::Unknown) | None => {
+                observation.loaded.is_some() && self.database_outage.ongoing().is_none()
+            }
+        };
+    }
+
+    async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
+        if self.recheck_known_outage().await.is_some() {
+            return ApiAnswers::default();
+        }
+        let root = async { Some(self.read_root(&self.admin_api(prepared)?).await) };
+        let (root, readiness) = join(root, self.recent_readiness(prepared)).await;
+        ApiAnswers {
+            root,
+            readiness,
+            gave_up: false,
+        }
+    }
+
+    /// Takes the loaded plugins from `root`, the answer to `GET /`, or infers them if Kong cannot
+    /// tell.
+    fn observe_loaded_plugins(
+        &self,
+        prepared: &KongEnv,
+        root: Option<Result<Root, Failure>>,
+        observation: &mut KongObservation,
+    ) {
+        // An outage of the database overrides any answer.
+        let root = match self.database_outage.ongoing() {
+            Some(outage) => Some(Err(outage)),
+            None => root,
+        };
+        match root {
+            Some(Ok(root)) => {
+                // Kong calls a plugin "available" if it is loaded, and "enabled" if it has a
+                // configuration.
+                observation.facts.version = root.version;
+                observation.facts.in_use = root
+                    .enabled
+                    .difference(&prepared.dialect.bundled)
+                    .cloned()
+                    .collect();
+                observation.loaded = Some(root.available);
+                observation.enabled_in_cluster = Some(root.enabled);
+            }
+            Some(Err(failure)) => {
+                if failure.code == Code::DATABASE_UNREACHABLE {
+                    observation.loaded = self.infer_loaded_plugins(prepared);
+                }
+                observation.trouble.get_or_insert(failure);
+            }
+            // This node has no Admin API that the agent can use.
+            None => {
+                if prepared.listener(Server::Admin) == Listener::Unusable {
+                    let message = "the agent cannot use any listener of admin_listen; \
+                        add one on 127.0.0.1 without proxy_protocol";
+                    observation
+                        .trouble
+                        .get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
+                }
+                observation.loaded = self.infer_loaded_plugins(prepared);
+            }
+        }
+    }
+
+    /// Infers the loaded plugins without the Admin API, from the proof or from files that were
+    /// prepared before the workers started. `None` when neither is known.
+    fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
+        let tree = ProcessTree::of(self.prefix())?;
+        let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
+        match self.state_file.snapshot().proof_of(&tree) {
+            // The prepared list may be newer than the workers, so the proof overrides it.
+            Some(proof) => {
+                for plugin in &proof.wanted.unlisted {
+                    names.remove(plugin.as_str());
+                }
+                names.extend(proof.wanted.listed.keys().map(ToString::to_string));
+            }
+            // Without a proof, trust the prepared list only if the workers started with it.
+            None => check_workers_loaded(prepared, &tree).ok()?,
+        }
+        // The plugins' versions stay unknown.
+        Some(names.into_iter().map(|name| (name, None)).collect())
+    }
+
+    /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
+    pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
+        let readiness = self.status_api(prepared)?.readiness().await.ok();
+        *self.ready_at.lock() = (readiness == Some(Readiness::Ready)).then(Instant::now);
+        readiness
+    }
+
+    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a
+    /// connection to its database.
+    pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
+        let was_ready = self
+            .ready_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < READINESS_TTL);
+        if was_ready && prepared.home() == ConfigHome::Database {
+            Some(Readiness::Ready)
+        } else {
+            self.readiness(prepared).await
+        }
+    }
+}

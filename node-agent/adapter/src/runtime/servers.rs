@@ -1,0 +1,42 @@
+//! Watches the plugin servers of the running Kong.
+
+use std::time::Duration;
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::{ProcessTree, plugin_servers};
+use kctl_shared::spec::Failure;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::Kong;
+
+/// Time between two checks. A server may log every connection.
+pub(super) const INTERVAL: Duration = Duration::from_secs(3);
+
+/// The last check and its result.
+pub(crate) type OutageCache = Mutex<Option<(Instant, Vec<Failure>)>>;
+
+impl Kong {
+    /// One failure for each server that is down. While servers may still be starting, the last
+    /// result stands.
+    pub(super) async fn server_outages(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Vec<Failure> {
+        let mut last = self.server_outages.lock().await;
+        let is_due = last.as_ref().is_none_or(|(at, _)| at.elapsed() >= INTERVAL);
+        if is_due && plugin_servers::start_time_left(tree).is_zero() {
+            let outages =
+                plugin_servers::find_outages(prepared, tree, self.prefix(), &self.working_dir())
+                    .await;
+            *last = Some((
+                Instant::now(),
+                outages.into_iter().map(|outage| outage.failure).collect(),
+            ));
+        }
+        last.as_ref()
+            .map(|(_, failures)| failures.clone())
+            .unwrap_or_default()
+    }
+}

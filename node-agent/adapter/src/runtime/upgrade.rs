@@ -1,0 +1,407 @@
+//! Warns when the Kong on the disk is another version than the running one, and would not start.
+//!
+//! A package upgrade leaves the running Kong alone, so a plugin that breaks shows only at the next
+//! restart. Two functions share an [`UpgradeWatch`] to find that out earlier:
+//!
+//! - [`Kong::observe_upgrade`] runs with each observation. It notices that the versions differ, and
+//!   turns the latest verdict into a warning.
+//! - [`Kong::watch_upgrades`] starts the new Kong in a scratch prefix, and records the verdict.
+//!   That takes seconds, so it is a task of its own.
+
+use std::fmt;
+use std::time::Duration;
+
+use kctl_agent_core::gateway::{KongObservation, Preflight};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
+use kctl_kong::installation::{self, resolve};
+use kctl_kong::process::{self, ProcessId, ProcessTree, start_environment};
+use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use tokio::time::Instant;
+
+use crate::Kong;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The test is repeated even if no watched file changes, because an upgrade may be half done, or a
+/// missing rock may arrive. The pause doubles from `FIRST_PAUSE` up to `MAX_PAUSE`.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(160);
+/// How often to run `kong version` although no watched file has changed. The shorter pause applies
+/// if the agent has not found Kong's LuaRocks packages.
+const VERSION_PAUSE: Duration = Duration::from_secs(300);
+const VERSION_PAUSE_WITHOUT_ROCKS: Duration = Duration::from_secs(30);
+
+/// A Kong on the disk that may not be the running one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Upgrade {
+    /// Without an Admin API, it is known only if the agent saw the workers before the upgrade.
+    running: Option<KongVersion>,
+    on_disk: KongVersion,
+}
+
+/// A process of the running Kong at the previous observation.
+#[derive(Clone, Copy, Debug)]
+struct SeenProcess {
+    /// The oldest serving worker, or the master if there was none.
+    id: ProcessId,
+    /// The version that the process runs, if that is known.
+    version: Option<KongVersion>,
+}
+
+impl SeenProcess {
+    /// A worker need not be the oldest one any more: an older one may have taken longer to start.
+    fn is_in_service(self, tree: &ProcessTree) -> bool {
+        self.id == tree.master || tree.serving().any(|worker| worker == self.id)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UpgradeWatch {
+    last_seen: Option<SeenProcess>,
+    upgrade: Option<Upgrade>,
+    /// The result of the last test of `upgrade`.
+    verdict: Option<Result<(), Failure>>,
+}
+
+impl UpgradeWatch {
+    /// Rewords the error that a reload would change other settings, if an upgrade of Kong is the
+    /// cause. The original message advises a reload, which would switch to the new version.
+    pub(crate) fn explain(&self, failure: Failure) -> Failure {
+        if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
+            return failure;
+        }
+        let Some(upgrade) = self.upgrade else {
+            return failure;
+        };
+        let message = format!(
+            "{upgrade}, and a reload would switch to it; \
+             put the running version back, or stop Kong and try again"
+        );
+        Failure { message, ..failure }
+    }
+}
+
+/// The last test, and when to repeat it.
+struct LastTest {
+    /// See [`Kong::hash_start_inputs`].
+    inputs: u64,
+    ended_at: Instant,
+    pause: Duration,
+}
+
+impl LastTest {
+    /// Whether to test the same files again. After a success, the tests end at the longest pause.
+    fn is_repeat_due(&self, verdict: &Result<(), Failure>) -> bool {
+        let is_settled = verdict.is_ok() && self.pause == MAX_PAUSE;
+        !is_settled && self.ended_at.elapsed() >= self.pause
+    }
+}
+
+/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second
+/// word.
+impl fmt::Display for Upgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let running = self
+            .running
+            .map_or("Kong".to_owned(), |version| version.to_string());
+        write!(
+            f,
+            "Kong {} has replaced the running {running} on the disk",
+            self.on_disk
+        )
+    }
+}
+
+impl Upgrade {
+    /// The warning after this verdict, or before the first one.
+    fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
+        let (code, outlook) = match verdict {
+            Some(Ok(())) => return None,
+            // The running version is unknown, so there may be no upgrade at all.
+            None if self.running.is_none() => return None,
+            None => (
+                Code::VERSION_SKEW,
+                "the agent is testing whether it starts".to_owned(),
+            ),
+            Some(Err(Failure { code, message, .. })) if is_inconclusive(code) => (
+                Code::VERSION_SKEW,
+                format!("the agent cannot test whether it starts: {message}"),
+            ),
+            Some(Err(Failure { code, message, .. })) => {
+                let cause = if *code == Code::CONF_REFUSED {
+                    "settings"
+                } else {
+                    "plugins"
+                };
+                (
+                    Code::RESTART_WOULD_FAIL,
+                    format!("would not start with this node's {cause}: {message}"),
+                )
+            }
+        };
+        let warning = Failure::new(code, format!("{self}, and {outlook}"));
+        Some(warning.with_kong_on_disk(self.on_disk.to_string()))
+    }
+}
+
+/// Drops the node's own directory from the paths in Kong's message, so that the status lists all
+/// such nodes together.
+fn without_lua_roots(failure: Failure) -> Failure {
+    let words: Vec<_> = failure.message.split(' ').map(strip_lua_root).collect();
+    Failure {
+        message: words.join(" "),
+        ..failure
+    }
+}
+
+/// Shortens a word that is the path of a plugin's file, or of a file in a link directory
+/// (`gen/N/`).
+fn strip_lua_root(word: &str) -> String {
+    let path = if let Some(at) = word.find("/kong/plugins/") {
+        &word[at + 1..]
+    } else if let Some((_, rest)) = word.rsplit_once("/gen/")
+        && let Some((_, path)) = rest.split_once('/')
+    {
+        path
+    } else {
+        return word.to_owned();
+    };
+    let quote = if word.starts_with('\'') { "'" } else { "" };
+    format!("{quote}{path}")
+}
+
+impl Kong {
+    /// Compares the running Kong with the one on the disk, and adds the warning of the last test to
+    /// `observation`. `may_infer_version`: Kong runs, but has no API that tells its version.
+    pub(super) fn observe_upgrade(
+        &self,
+        tree: Option<&ProcessTree>,
+        on_disk: Option<KongVersion>,
+        may_infer_version: bool,
+        observation: &mut KongObservation,
+    ) {
+        let mut state = self.upgrade.lock();
+        let (Some(tree), Some(on_disk)) = (tree, on_disk) else {
+            state.upgrade = None;
+            state.verdict = None;
+            return;
+        };
+
+        // Find the running version: from the Admin API, or else from the age of the processes.
+        let worker = tree
+            .serving()
+            .min_by_key(|worker| worker.started)
+            .unwrap_or(tree.master);
+        let reported_version = KongVersion::parse(&observation.facts.version).ok();
+        let running =
+            reported_version.or_else(|| self.infer_running_version(state.last_seen, tree, on_disk));
+        state.last_seen = Some(SeenProcess {
+            id: worker,
+            version: running,
+        });
+        if reported_version.is_none() && may_infer_version {
+            observation.facts.version = running.unwrap_or(on_disk).to_string();
+        }
+
+        let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
+        // Discard the verdict if the disk now has another version than the tested one.
+        let previous_target = state.upgrade.map(|upgrade| upgrade.on_disk);
+        let target = upgrade.map(|upgrade| upgrade.on_disk);
+        if previous_target != target {
+            state.verdict = None;
+        }
+        state.upgrade = upgrade;
+        observation
+            .warnings
+            .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
+    }
+
+    /// Infers the version of a running Kong that does not report it. `None` if it is unknown.
+    fn infer_running_version(
+        &self,
+        last_seen: Option<SeenProcess>,
+        tree: &ProcessTree,
+        on_disk: KongVersion,
+    ) -> Option<KongVersion> {
+        // The same processes still run the same version.
+        if let Some(seen) = last_seen
+            && seen.is_in_service(tree)
+        {
+            return seen.version;
+        }
+        let started_after_installation =
+            process::ticks_of(self.installed_at()) <= tree.master.started;
+        started_after_installation.then_some(on_disk)
+    }
+
+    /// Tests the Kong on the disk while it is not the running one. Never returns.
+    pub(crate) async fn watch_upgrades(&self) {
+        let mut version_asked_at = Instant::now();
+        let mut last_test: Option<LastTest> = None;
+
+        loop {
+            tokio::time::sleep(TICK).await;
+            if self.is_changing() {
+                continue;
+            }
+            let version_pause = if self.shipped().rocks.is_empty() {
+                VERSION_PAUSE_WITHOUT_ROCKS
+            } else {
+                VERSION_PAUSE
+            };
+            if version_asked_at.elapsed() > version_pause {
+                // The next observation reports a failure.
+                let _failed = self.redetect_version().await;
+                version_asked_at = Instant::now();
+            }
+
+            if let Some(test) = self.test_upgrade_if_due(last_test.as_ref()).await {
+                last_test = Some(test);
+            }
+        }
+    }
+
+    /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not
+    /// count.
+    async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
+        let (on_disk, last_verdict) = {
+            let state = self.upgrade.lock();
+            (state.upgrade?.on_disk, state.verdict.clone())
+        };
+
+        // Changed files are tested at once, and the same files again after growing pauses.
+        let inputs = self.hash_start_inputs();
+        let mut pause = FIRST_PAUSE;
+        if let Some(last_test) = last_test
+            && let Some(verdict) = &last_verdict
+            && last_test.inputs == inputs
+        {
+            if !last_test.is_repeat_due(verdict) {
+                return None;
+            }
+            pause = (last_test.pause * 2).min(MAX_PAUSE);
+        }
+
+        let verdict = Box::pin(self.test_start()).await.map_err(without_lua_roots);
+        if self.hash_start_inputs() != inputs {
+            // A verdict about files that changed during the test is worthless.
+            return None;
+        }
+
+        let mut state = self.upgrade.lock();
+        if state
+            .upgrade
+            .is_some_and(|upgrade| upgrade.on_disk == on_disk)
+        {
+            state.verdict = Some(verdict);
+        }
+        Some(LastTest {
+            inputs,
+            ended_at: Instant::now(),
+            pause,
+        })
+    }
+
+    /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
+    fn hash_start_inputs(&self) -> u64 {
+        let prepared = self.read_prepared().ok();
+        let declared = prepared
+            .as_ref()
+            .and_then(|prepared| self.declarative_file_path(prepared));
+        let mut stamp = installation::stamp(declared.into_iter().chain([self.config.conf.clone()]));
+        stamp ^= self.installation_stamp();
+
+        let Some(prepared) = prepared else {
+            return stamp;
+        };
+        let directory = self.working_dir();
+        for plugin in prepared
+            .plugins()
+            .iter()
+            .flatten()
+            .filter_map(|name| PluginName::parse(name).ok())
+        {
+            let changed = resolve::plugin_changed_at(prepared.lua_path(), &directory, &plugin);
+            let since_epoch = changed.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+            stamp = stamp.wrapping_add(since_epoch.unwrap_or_default().as_secs());
+        }
+        stamp
+    }
+
+    /// Starts the Kong on the disk in a scratch prefix, with the unchanged kong.conf.
+    async fn test_start(&self) -> Result<(), Failure> {
+        // Older versions need the database, whose schema is still that of the running Kong.
+        if self.dialect().preflight_support != PreflightSupport::ParseAndBoot {
+            return Err(Failure::new(
+                Code::NO_PREFLIGHT,
+                "that needs Kong 1.1 or later",
+            ));
+        }
+
+        let tree = ProcessTree::of(self.prefix());
+        let conf = self.read_conf()?;
+        let prepared = self.read_prepared().ok();
+        let cli = self.cli(tree.as_ref())?;
+        let start_variables = start_environment::of(tree.as_ref());
+        let proven = self
+            .state_file
+            .snapshot()
+            .proof
+            .map_or_else(WantedPlugins::default, |proof| proof.wanted);
+        let environment = self
+            .next_start_environment(&cli, &conf, &proven, &start_variables)
+            .await?;
+
+        let declarative_file = prepared
+            .as_ref()
+            .and_then(|prepared| self.declarative_file_path(prepared));
+        let directory = self.working_dir();
+        let runner = PreflightRunner {
+            declarative_file: declarative_file.as_deref(),
+            always_boot: true,
+            ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
+        };
+        let checked = runner.test_conf(&conf.text).await?;
+        // A warning means that a part of the test was skipped, which must not count as a success.
+        checked.into_warning().map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_host::rights::Rights;
+    use kctl_kong::process::Worker;
+
+    use super::*;
+
+    #[test]
+    fn a_seen_worker_tells_the_version_until_it_drains() {
+        let [master, older, younger] = [1, 2, 3].map(|pid| ProcessId {
+            pid,
+            started: pid.unsigned_abs().into(),
+        });
+        let workers = [older, younger].map(|id| Worker {
+            id,
+            draining: false,
+        });
+        let mut tree = ProcessTree {
+            master,
+            rights: Rights::own(),
+            stopped: false,
+            workers: workers.into(),
+            starting: 0,
+        };
+        // The younger worker was the first to finish its start.
+        let seen = SeenProcess {
+            id: younger,
+            version: None,
+        };
+        assert!(seen.is_in_service(&tree));
+
+        tree.workers[1].draining = true;
+        assert!(!seen.is_in_service(&tree));
+    }
+}

@@ -1,0 +1,217 @@
+//! Samples Kong's traffic. A sample holds what happened since the previous one.
+//!
+//! | Source | Gives | Module |
+//! |---|---|---|
+//! | The access log | Responses by route and status | `responses` |
+//! | The error logs | Lua errors, crashes and failures of upstreams | `sampler` |
+//! | Both logs, in the first sample | The minutes before the agent started | `history` |
+//! | `/status` and `/metrics` | Requests in flight; what the access log lacks | `gauges` |
+//! | `/proc` | The workers and their memory | this one |
+//!
+//! `sources` decides which of them counts the requests and responses.
+//!
+//! `self.sampler` remembers how far the logs were read. `self.gauges` collects the readings of
+//! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
+
+mod batch;
+pub(crate) mod gauges;
+mod handover;
+mod history;
+mod log_files;
+mod metrics;
+mod probe;
+mod reloads;
+mod request_counter;
+mod responses;
+pub(crate) mod routes;
+mod sampler;
+mod sent_probes;
+mod silence;
+mod sources;
+mod upstreams;
+mod witness;
+
+use async_trait::async_trait;
+use kctl_shared::probe::Probe;
+use kctl_shared::routes::{RouteKey, RouteWatches};
+use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::BlindSpots;
+use tokio::time::Instant;
+
+pub(crate) use self::sampler::Sampler;
+use self::sampler::{WorkerSet, list_modules};
+use super::Kong;
+use crate::gateway::admin_api::listen::{Listener, Server};
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::process::{self, ProcessTree};
+use crate::gateway::{Pace, RouteSets, Traffic, TrafficSample};
+
+#[async_trait]
+impl Traffic for Kong {
+    /// Reads Kong's APIs as often as `pace` asks for, except while Kong lacks its database.
+    async fn read_gauges(&self, pace: Pace) {
+        if self.recheck_known_outage().await.is_none() {
+            self.read_gauges_if_due(pace).await;
+        }
+    }
+
+    fn sample_traffic(&self) -> Option<TrafficSample> {
+        let prepared = self.read_prepared_cached().ok()?;
+        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
+        let sampler = &mut *self.sampler.lock();
+        let mut sample = TrafficSample {
+            restarts: self.must_restart(),
+            config_delay_ms: prepared.config_delay_ms(),
+            ..TrafficSample::default()
+        };
+
+        let is_first_sample = sampler.worker_set.is_none();
+        self.follow_workers(sampler, &prepared, &tree);
+        if is_first_sample {
+            sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
+        }
+        let master = tree.master.pid;
+        let mut inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.routes.lock());
+
+        self.add_workers(&mut sample, tree);
+        // Crashes of the workers that the last reload replaced say nothing about the present ones.
+        let has_new_crash = sample
+            .crashes
+            .iter()
+            .any(|crash| !sample.predecessors.contains(&crash.pid));
+        if has_new_crash {
+            sampler.crashed_at = Some(Instant::now());
+        }
+
+        let mut readings = self.gauges.lock();
+        if !sample.crashes.is_empty() {
+            readings.on_worker_died();
+        }
+        readings.drain_into(&mut sample);
+        inputs.counted = readings.take_requests();
+        inputs.scrape = readings.scrape.take();
+        let witness = witness::System {
+            master,
+            log: sampler.access_log.as_ref(),
+        };
+        readings.demand = sampler.sources.combine(
+            inputs,
+            &*self.routes.lock(),
+            &witness,
+            &mut sample,
+            Timestamp::now(),
+        );
+
+        // Without a proxy, no request is missing.
+        sample.is_counted |= !has_proxy(&prepared);
+        if matches!(prepared.listener(Server::Proxy), Listener::Off) {
+            sample.blind_spots = BlindSpots::default();
+        }
+        Some(sample)
+    }
+
+    async fn read_routes_for_history(&self) {
+        self.read_routes_if_log_is_recent().await;
+    }
+
+    async fn refresh_routes(&self, watches: &RouteWatches) {
+        self.read_routes_if_due(watches).await;
+    }
+
+    fn select_routes(&self, watches: &RouteWatches) -> RouteSets {
+        self.routes.lock().select(watches)
+    }
+
+    fn database_outage(&self) -> Option<Failure> {
+        self.database_outage.affecting_clients()
+    }
+
+    async fn check_database(&self) {
+        self.look_for_outage().await;
+    }
+
+    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+        let result = self.send_probe(probe).await?;
+        Some(self.unless_stopping(result).await)
+    }
+}
+
+impl Kong {
+    /// Sets the sampler up again if the serving workers have changed.
+    fn follow_workers(&self, sampler: &mut Sampler, prepared: &KongEnv, tree: &ProcessTree) {
+        let current = WorkerSet {
+            master: tree.master,
+            workers: tree.serving().collect(),
+        };
+        let previous = sampler.worker_set.as_ref();
+        if previous == Some(&current) {
+            return;
+        }
+
+        let new_workers = current
+            .workers
+            .iter()
+            .filter(|worker| previous.is_none_or(|set| !set.workers.contains(worker)))
+            .count();
+        self.gauges.lock().on_workers_changed(
+            tree.master,
+            prepared.worker_processes(),
+            new_workers,
+        );
+
+        sampler.open_logs(self.prefix(), prepared, tree.master.pid);
+        sampler.watch_servers(prepared);
+        let link_dir = prepared.conf.link_dir(&self.managed_path);
+        sampler.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
+        sampler.worker_set = Some(current);
+    }
+
+    /// Adds the workers and their memory to a sample that already has its log entries.
+    fn add_workers(&self, sample: &mut TrafficSample, mut tree: ProcessTree) {
+        // List the workers again: one that started a moment ago may have written a log entry.
+        let has_entries = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;
+        if has_entries && let Some(latest) = ProcessTree::of(self.prefix()) {
+            tree = latest;
+        }
+
+        sample.serving = tree.serving().map(|worker| worker.pid).collect();
+        sample.draining = tree.draining().map(|worker| worker.pid).collect();
+        // A worker that still serves has not crashed, whatever the log says.
+        sample
+            .crashes
+            .retain(|crash| !sample.serving.contains(&crash.pid));
+        sample.predecessors = self.state_file.snapshot().replaced;
+        sample.memory = sample
+            .serving
+            .iter()
+            .copied()
+            .filter_map(process::private_memory)
+            .sum();
+    }
+}
+
+impl sources::RouteLookup for routes::Routes {
+    fn find_by_label(&self, label: &str) -> Option<RouteKey> {
+        self.find_by_label(label)
+    }
+
+    fn match_by_host(&self) -> bool {
+        self.match_by_host()
+    }
+
+    fn list_groups(&self) -> handover::Groups {
+        self.list_groups()
+    }
+}
+
+/// Whether this Kong serves clients, over HTTP or as a stream proxy.
+pub(crate) fn has_proxy(prepared: &KongEnv) -> bool {
+    let is_off = |key| {
+        prepared
+            .get(key)
+            .is_some_and(|listen| listen.trim() == "off")
+    };
+    let are_listeners_off = is_off("proxy_listen") && is_off("stream_listen");
+    prepared.role() != KongRole::ControlPlane && !are_listeners_off
+}

@@ -1,0 +1,403 @@
+//! Asks Kong's APIs for what its logs lack: the requests in flight, the number of requests, and the
+//! counters of the `prometheus` plugin.
+//!
+//! A *reading* is one request for `/status`. nginx's figures include requests that are not from
+//! clients: the agent's, and one that each worker keeps open to Kong's event broker. So the lowest
+//! number in flight so far is taken as the *idle level*, and subtracted. The time that a reading
+//! takes is reported too, because it shows workers that hang.
+//!
+//! A *scrape* is one request for `/metrics`, made only if the access log lacks something. Both
+//! accumulate in [`Readings`] until the next traffic sample takes them out.
+
+use std::time::Duration;
+
+use kctl_agent_core::gateway::{Pace, TrafficSample};
+use kctl_kong::admin_api::{self, AdminApi, ServerGauges};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::ProcessId;
+use kctl_log_format::Period;
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+use tokio::time::Instant;
+
+use super::has_proxy;
+use super::metrics::{SYNC_MS, Scrape};
+use crate::Kong;
+
+/// Time between two readings on an idle node that has an access log. They only serve to learn the
+/// idle level. The time is long because each reading costs Kong a connection to its database.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
+const METRICS_INTERVAL: Duration = Duration::from_secs(15);
+/// The same during a change.
+const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
+/// Responses count for new workers only from a scrape that is this long after their start. The
+/// margin is for the sample that notices them.
+const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(SYNC_MS + 100);
+/// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
+const METRICS_PAUSE_FACTOR: u32 = 10;
+/// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
+const REQUEST_COUNT_TOLERANCE: u64 = 1;
+/// Each new worker connects to Kong's event broker with a request, often twice.
+const BROKER_REQUESTS_PER_WORKER: u64 = 2;
+/// New workers take this long to connect to the broker. Until then, the idle level would be too
+/// low.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// The wait for an unanswered reading is counted only once it has lasted this long. A quick failure
+/// does not show that the workers are slow.
+const NOTABLE_WAIT: Duration = Duration::from_millis(250);
+/// Workers that take longer for `/status` may hang.
+const STALL_THRESHOLD: Duration = Duration::from_millis(750);
+
+/// What the access log leaves to Kong's APIs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    /// A new request would show in the log at once.
+    pub log_shows_traffic: bool,
+    pub scraping: Scraping,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scraping {
+    #[default]
+    Never,
+    Seldom,
+    OftenInChange,
+    Often,
+}
+
+/// The results since the last sample, and the baselines that the next reading is compared with.
+#[derive(Debug, Default)]
+pub(crate) struct Readings {
+    pub(super) demand: Demand,
+    /// The scrape since the last sample.
+    pub(super) scrape: Option<Scrape>,
+    /// The latest moment at which Kong had kept a reading waiting for long.
+    pub stalled_at: Option<Instant>,
+    /// When the present workers last left the simplest request unanswered.
+    pub hung_at: Option<Instant>,
+
+    /// The readings and their waiting time since the last sample.
+    counts: Counts,
+    /// The rise of nginx's request counter since the last sample.
+    requests: u64,
+    least_in_flight: Option<u64>,
+    reading_began_at: Option<Instant>,
+    /// While a reading is in progress: the start of the wait that no sample has counted yet.
+    uncounted_wait_since: Option<Instant>,
+
+    /// The master and its configured number of workers. Other ones invalidate the figures below.
+    master_and_size: Option<(ProcessId, Option<usize>)>,
+    workers_changed_at: Option<Instant>,
+    idle_level: Option<u64>,
+    /// The number of draining workers. Each keeps its request to the broker in flight.
+    old_workers: u64,
+    /// The lowest value of `old_workers` since the idle level was first measured. The idle level
+    /// already contains the requests of that many draining workers.
+    old_workers_in_idle_level: u64,
+    /// nginx's request counter minus the agent's own requests, at the last increase that was
+    /// counted. The next reading is compared with this value.
+    reported_total: Option<u64>,
+    last_scrape: Option<ScrapeCost>,
+}
+
+/// Decides when the next scrape is due.
+#[derive(Clone, Copy, Debug)]
+struct ScrapeCost {
+    started_at: Instant,
+    duration: Duration,
+    has_counters: bool,
+}
+
+impl Readings {
+    /// Records that the serving workers have changed, and that `new_workers` of them are new.
+    pub fn on_workers_changed(
+        &mut self,
+        master: ProcessId,
+        configured_workers: Option<usize>,
+        new_workers: usize,
+    ) {
+        let master_and_size = Some((master, configured_workers));
+        if self.master_and_size != master_and_size {
+            self.master_and_size = master_and_size;
+            self.reported_total = None;
+            self.idle_level = None;
+        }
+        self.workers_changed_at = Some(Instant::now());
+        self.hung_at = None;
+
+        // These requests are not from clients, so treat them as already reported.
+        if let Some(total) = &mut self.reported_total {
+            *total = total.wrapping_add(BROKER_REQUESTS_PER_WORKER * new_workers as u64);
+        }
+    }
+
+    /// Forgets the idle level: nginx counts the requests of a worker that died as in flight for
+    /// ever.
+    pub fn on_worker_died(&mut self) {
+        self.idle_level = None;
+    }
+
+    /// Moves the accumulated results into `sample`, and takes the number of draining workers from
+    /// it.
+    pub fn drain_into(&mut self, sample: &mut TrafficSample) {
+        self.count_wait(NOTABLE_WAIT);
+        self.old_workers = sample.draining.len() as u64;
+        sample.counts += std::mem::take(&mut self.counts);
+        sample.least_in_flight = self.least_in_flight.take();
+    }
+
+    /// The requests of others since the last call, on all listeners; `None` without a reading.
+    pub fn take_requests(&mut self) -> Option<u64> {
+        let requests = std::mem::take(&mut self.requests);
+        self.reported_total.is_some().then_some(requests)
+    }
+
+    /// Readings are spaced out only on a node without traffic whose access log would show new
+    /// requests.
+    fn is_reading_due(&self, pace: Pace) -> bool {
+        pace != Pace::Idle
+            || !self.demand.log_shows_traffic
+            || self
+                .reading_began_at
+                .is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
+    }
+
+    fn begin_reading(&mut self) {
+        self.reading_began_at = Some(Instant::now());
+        self.uncounted_wait_since = self.reading_began_at;
+    }
+
+    /// Records the result of the reading in progress; `None` if Kong did not answer.
+    fn finish_reading(&mut self, gauges: Option<ServerGauges>) {
+        let threshold = if gauges.is_some() {
+            Duration::ZERO
+        } else {
+            NOTABLE_WAIT
+        };
+        self.count_wait(threshold);
+        self.uncounted_wait_since = None;
+
+        if let Some(gauges) = gauges {
+            self.count_in_flight(gauges.connections_writing);
+            self.count_requests(gauges.total_requests);
+        }
+    }
+
+    /// Adds the time that the reading in progress has waited to `waited_ms`, once the reading has
+    /// lasted for `threshold`. Repeated calls add only the time since the previous one. Also
+    /// records a stall.
+    fn count_wait(&mut self, threshold: Duration) {
+        let (Some(reading_began_at), Some(uncounted_wait_since)) =
+            (self.reading_began_at, self.uncounted_wait_since)
+        else {
+            return;
+        };
+        if reading_began_at.elapsed() >= threshold {
+            self.uncounted_wait_since = Some(Instant::now());
+            self.counts.waited_ms +=
+                u64::try_from(uncounted_wait_since.elapsed().as_millis()).unwrap_or(0);
+        }
+        if reading_began_at.elapsed() >= STALL_THRESHOLD {
+            self.stalled_at = Some(Instant::now());
+        }
+    }
+
+    /// Records how many of `connections`, nginx's requests in flight, are from clients. Lowers the
+    /// idle level first, if this is the lowest reading so far.
+    fn count_in_flight(&mut self, connections: u64) {
+        if self.idle_level.is_none() || self.old_workers < self.old_workers_in_idle_level {
+            self.old_workers_in_idle_level = self.old_workers;
+        }
+        // Workers that a reload has left since the idle level was measured add one request each.
+        let extra_old_workers = self.old_workers - self.old_workers_in_idle_level;
+
+        let have_workers_settled = self
+            .workers_changed_at
+            .is_none_or(|at| at.elapsed() >= SETTLING_TIME);
+        if have_workers_settled {
+            keep_minimum(&mut self.idle_level, connections);
+        }
+
+        let in_flight = match self.idle_level {
+            Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
+            None => 0,
+        };
+        self.counts += Counts {
+            readings: 1,
+            in_flight,
+            ..Counts::default()
+        };
+        keep_minimum(&mut self.least_in_flight, in_flight);
+    }
+
+    /// Counts the requests of others since the last reading.
+    fn count_requests(&mut self, nginx_total: u64) {
+        // nginx counts the agent's requests too. The two counters started at different times, so
+        // their difference may wrap, and only its change has a meaning.
+        let total = nginx_total.wrapping_sub(admin_api::requests_sent());
+        let reported_total = *self.reported_total.get_or_insert(total);
+        let change = total.wrapping_sub(reported_total).cast_signed();
+        let increase = change.max(0).unsigned_abs();
+
+        // An increase that may be noise is left to add up with the next reading.
+        if increase > REQUEST_COUNT_TOLERANCE {
+            self.reported_total = Some(total);
+            self.requests += increase;
+        }
+    }
+
+    fn is_scrape_due(&self, pace: Pace) -> bool {
+        let is_urgent = match self.demand.scraping {
+            Scraping::Never => return false,
+            Scraping::Seldom if pace == Pace::Idle => return self.last_scrape.is_none(),
+            Scraping::Seldom => false,
+            Scraping::OftenInChange => is_during_change(pace),
+            Scraping::Often => true,
+        };
+        let Some(last) = self.last_scrape else {
+            return true;
+        };
+        let lacks_baseline = self.workers_changed_at.is_some_and(|at| {
+            let due_at = at + METRICS_BASELINE_DELAY;
+            last.started_at < due_at && due_at <= Instant::now()
+        });
+        if lacks_baseline && last.has_counters && self.demand.scraping != Scraping::Seldom {
+            return true;
+        }
+        let interval = if is_urgent && last.has_counters {
+            METRICS_INTERVAL_IN_CHANGE
+        } else {
+            METRICS_INTERVAL
+        };
+        last.started_at.elapsed() >= interval.max(last.duration * METRICS_PAUSE_FACTOR)
+    }
+}
+
+/// Whether the node was just changed, or is compared with nodes that were.
+fn is_during_change(pace: Pace) -> bool {
+    pace >= Pace::Compared
+}
+
+fn keep_minimum(minimum: &mut Option<u64>, value: u64) {
+    *minimum = Some(minimum.unwrap_or(value).min(value));
+}
+
+impl Kong {
+    pub(super) async fn read_gauges_if_due(&self, pace: Pace) {
+        if !self.gauges.lock().is_reading_due(pace) {
+            return;
+        }
+        let Some(prepared) = self
+            .read_prepared_cached()
+            .ok()
+            .filter(|prepared| has_proxy(prepared))
+        else {
+            return;
+        };
+        let Some(api) = self
+            .status_api(&prepared)
+            .or_else(|| self.admin_api(&prepared))
+        else {
+            return;
+        };
+
+        self.gauges.lock().begin_reading();
+        let gauges = api.gauges().await;
+        self.gauges.lock().finish_reading(gauges);
+        if gauges.is_some() {
+            self.read_metrics(&prepared, &api, pace).await;
+        }
+    }
+
+    async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
+        let is_due = self.gauges.lock().is_scrape_due(pace);
+        if !is_due || !has_prometheus_plugin(prepared) {
+            return;
+        }
+
+        let started_at = Instant::now();
+        let earliest = Timestamp::now();
+        let counters = api.scrape_responses().await.ok().flatten();
+        let mut readings = self.gauges.lock();
+        readings.last_scrape = Some(ScrapeCost {
+            started_at,
+            duration: started_at.elapsed(),
+            has_counters: counters.is_some(),
+        });
+        readings.scrape = Some(Scrape {
+            period: Period {
+                earliest,
+                latest: Timestamp::now(),
+            },
+            counters,
+            is_during_change: is_during_change(pace),
+        });
+    }
+}
+
+fn has_prometheus_plugin(prepared: &KongEnv) -> bool {
+    let names = prepared.plugins().unwrap_or_default();
+    names
+        .iter()
+        .any(|name| name == "prometheus" || name == "bundled")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates a reading of `connections_writing`, and returns how many count as clients.
+    fn read_in_flight(readings: &mut Readings, old_workers: i32, connections_writing: u64) -> u64 {
+        let mut sample = TrafficSample {
+            draining: (0..old_workers).collect(),
+            ..TrafficSample::default()
+        };
+        readings.drain_into(&mut sample);
+        readings.finish_reading(Some(ServerGauges {
+            connections_writing,
+            total_requests: 0,
+        }));
+        readings.drain_into(&mut sample);
+        sample.counts.in_flight
+    }
+
+    #[test]
+    fn new_workers_get_one_early_scrape() {
+        let changed_at = Instant::now() - METRICS_BASELINE_DELAY;
+        for (started_at, is_due) in [(changed_at, true), (Instant::now(), false)] {
+            let mut readings = Readings {
+                workers_changed_at: Some(changed_at),
+                last_scrape: Some(ScrapeCost {
+                    started_at,
+                    duration: Duration::from_secs(1),
+                    has_counters: true,
+                }),
+                ..Readings::default()
+            };
+            readings.demand.scraping = Scraping::OftenInChange;
+            assert_eq!(readings.is_scrape_due(Pace::Compared), is_due);
+        }
+    }
+
+    #[test]
+    fn old_workers_that_a_reload_leaves_add_no_requests_in_flight() {
+        for initial_old_workers in [0, 4] {
+            let mut readings = Readings::default();
+            // The first reading sets the idle level.
+            assert_eq!(read_in_flight(&mut readings, initial_old_workers, 20), 0);
+            // A reload leaves four more old workers. Then three clients arrive.
+            assert_eq!(
+                read_in_flight(&mut readings, initial_old_workers + 4, 24),
+                0
+            );
+            assert_eq!(
+                read_in_flight(&mut readings, initial_old_workers + 4, 27),
+                3
+            );
+            // The old workers end, and the idle level drops. Then one client arrives.
+            assert_eq!(read_in_flight(&mut readings, 0, 5), 0);
+            assert_eq!(read_in_flight(&mut readings, 0, 6), 1);
+        }
+    }
+}

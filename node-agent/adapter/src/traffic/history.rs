@@ -1,0 +1,153 @@
+//! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
+//! change right after that start has a baseline to be compared with.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use kctl_agent_core::gateway::{LogHistory, TrafficSample, UncaughtError};
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::logs::entry;
+use kctl_kong::logs::log_file::LogFile;
+use kctl_kong::logs::uncaught::{self, Module};
+use kctl_kong::process::{self, ProcessTree};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+
+use super::log_files::read_chunks;
+use super::responses::{AccessLog, Age, Lines, MAX_AGE_MS};
+use super::{Sampler, has_proxy};
+use crate::Kong;
+
+impl Kong {
+    /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the
+    /// first sample has read them.
+    pub fn has_traffic_history(&self) -> bool {
+        let sampler = self.sampler.lock();
+        let awaits_first_sample = sampler.worker_set.is_none();
+        sampler.has_history || awaits_first_sample
+    }
+
+    /// Reads the logs up to their ends, and adds their responses to the answers of `sample`.
+    pub(super) fn read_history(
+        &self,
+        sampler: &mut Sampler,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        sample: &mut TrafficSample,
+    ) -> LogHistory {
+        let mut lines =
+            sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.routes.lock());
+        lines.batches.retain(|batch| batch.period.is_some());
+        // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
+        // Past lines are not compared with that log, so blame the upstream for all.
+        for batch in &mut lines.batches {
+            batch.blame_upstream(u32::MAX);
+        }
+        let answers = sum_by_second(&lines);
+        // A Kong without a proxy listener has no traffic that could be missing.
+        sampler.has_history = !has_proxy(prepared)
+            || sampler
+                .access_log
+                .as_ref()
+                .is_some_and(|log| shows_the_past(log, &lines));
+
+        let started = tree.serving().map(|worker| worker.started).min();
+        let last_line = lines.batches.last().and_then(|batch| batch.period);
+        sampler.sources.begin(
+            process::time_of(started.unwrap_or(tree.master.started)),
+            last_line.map(|period| period.latest),
+        );
+        sampler.sources.add_answers(lines.batches, sample);
+
+        let mut errors = Vec::new();
+        for log in &mut sampler.error_logs {
+            errors.extend(read_errors(log, prepared.dialect.version, &sampler.modules));
+        }
+
+        let reloaded_at = self
+            .state_file
+            .snapshot()
+            .last_reload_ticks(tree)
+            .map(process::time_of);
+        LogHistory {
+            answers,
+            errors,
+            reloaded_at,
+        }
+    }
+}
+
+/// Reads the uncaught Lua errors of plugins from an error log, each with its time.
+fn read_errors(
+    log: &mut LogFile,
+    version: KongVersion,
+    modules: &[Module],
+) -> Vec<(Timestamp, UncaughtError)> {
+    let mut errors = Vec::new();
+    let mut last_time = None;
+    read_chunks(log, &mut Vec::new(), |text| {
+        for entry in &entry::entries(&entry::decode(text)) {
+            last_time = entry.time().or(last_time);
+            if let Some(time) = last_time
+                && let Some(error) = uncaught::parse(entry, version, modules)
+            {
+                errors.push((time, error));
+            }
+        }
+    });
+    let Some(last_time) = last_time else {
+        return Vec::new();
+    };
+
+    // The log's times have no time zone. But the last entry was written at the file's modification
+    // time, so place each error by its distance from the last entry.
+    let end = written_at(log);
+    errors
+        .into_iter()
+        .map(|(time, error)| {
+            let before_end_ms = last_time
+                .duration_since(time)
+                .as_millis()
+                .try_into()
+                .unwrap_or(0);
+            (end.minus_ms(before_end_ms), error)
+        })
+        .collect()
+}
+
+/// Whether the log has every recent request, with its time.
+fn shows_the_past(log: &AccessLog, lines: &Lines) -> bool {
+    let is_idle =
+        lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
+    log.chosen.describe_status_gap().is_none() && (log.chosen.fields.time || is_idle)
+}
+
+fn written_at(log: &LogFile) -> Timestamp {
+    let age = fs::metadata(log.path())
+        .and_then(|metadata| metadata.modified())
+        .ok()
+        .and_then(|at| at.elapsed().ok());
+    Timestamp::now().minus_ms(age.map_or(0, kctl_shared::time::millis))
+}
+
+fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
+    let responses = lines
+        .batches
+        .iter()
+        .filter_map(|batch| Some((batch.period?.earliest, Counts::from(batch.counts))));
+    let sessions = lines.sessions.iter().map(|(&time, &requests)| {
+        (
+            time,
+            Counts {
+                requests,
+                ..Counts::default()
+            },
+        )
+    });
+    let mut seconds = BTreeMap::<Timestamp, Counts>::new();
+    for (time, counts) in responses.chain(sessions) {
+        *seconds.entry(time.minus_ms(time.0 % 1_000)).or_default() += counts;
+    }
+    seconds.into_iter().collect()
+}

@@ -1,0 +1,105 @@
+//! Places responses that arrive late before or after Kong's reloads.
+//!
+//! An old worker writes its buffered lines when it exits, perhaps long after the reload. They must
+//! neither blame nor credit the release that runs by then.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::{BTreeSet, VecDeque};
+
+use kctl_agent_core::gateway::TrafficSample;
+use kctl_kong::logs::access_log::Buffering;
+use kctl_log_format::Period;
+use kctl_shared::time::Timestamp;
+
+/// A reload may show as two changes: the new workers start, and then the old ones stop serving.
+const MAX_CHANGES: usize = 16;
+/// A busy worker runs the timer of `flush=` late.
+const FLUSH_SLACK_MS: u64 = 250;
+
+#[derive(Debug, Default)]
+pub(super) struct Reloads {
+    /// When the serving workers changed, oldest first.
+    changes: VecDeque<Period>,
+    serving: BTreeSet<i32>,
+    sampled_at: Option<Timestamp>,
+    /// From the previous sample to this one.
+    interval: Option<Period>,
+    /// For how many samples in a row the serving workers have been the only ones.
+    calm_samples: u32,
+    /// All buffers with older lines have been written and read.
+    buffers_since: Timestamp,
+}
+
+impl Reloads {
+    /// Notes when the workers of the first sample started.
+    pub fn begin(&mut self, workers_started_at: Timestamp) {
+        self.changes.push_back(Period {
+            earliest: workers_started_at,
+            latest: workers_started_at,
+        });
+    }
+
+    pub fn follow(&mut self, sample: &TrafficSample, now: Timestamp) {
+        let previous = self.sampled_at.replace(now);
+        let interval = Period {
+            earliest: previous.unwrap_or(now).min(now),
+            latest: now,
+        };
+        self.interval = Some(interval);
+        // The clock may have been set back.
+        self.changes.retain(|change| change.earliest <= now);
+
+        let has_changed = previous.is_some() && self.serving != sample.serving;
+        self.serving.clone_from(&sample.serving);
+        if has_changed {
+            self.changes.push_back(interval);
+        }
+        if self.changes.len() > MAX_CHANGES {
+            self.changes.pop_front();
+        }
+
+        self.calm_samples = if has_changed || !sample.draining.is_empty() {
+            0
+        } else {
+            self.calm_samples.saturating_add(1)
+        };
+        if self.are_old_buffers_read() {
+            self.buffers_since = self.present_since();
+        }
+    }
+
+    /// A worker may exit between the reading of the log and the listing of the workers. So its last
+    /// lines are in the first or the second sample without it.
+    pub fn are_old_buffers_read(&self) -> bool {
+        self.calm_samples > 2
+    }
+
+    /// When a line of this sample may have been written, if it has no time.
+    pub fn estimate_period(&self, buffering: Buffering) -> Option<Period> {
+        let Period { earliest, latest } = self.interval?;
+        let earliest = earliest
+            .minus_ms(buffering.max_delay_ms())
+            .minus_ms(FLUSH_SLACK_MS);
+        Some(Period {
+            earliest: earliest.max(self.buffers_since).min(latest),
+            latest,
+        })
+    }
+
+    /// Whether the whole period lies after the latest reload.
+    pub fn is_present(&self, period: Period) -> bool {
+        period.earliest >= self.present_since()
+    }
+
+    /// Whether a reload may fall into the period, so that its release is unknown.
+    pub fn divide(&self, period: Period) -> bool {
+        self.changes.iter().any(|change| change.overlaps(period))
+    }
+
+    fn present_since(&self) -> Timestamp {
+        self.changes
+            .back()
+            .map(|change| change.latest.plus_ms(1))
+            .unwrap_or_default()
+    }
+}

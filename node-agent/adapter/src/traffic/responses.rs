@@ -1,0 +1,317 @@
+//! Counts the proxy's responses by route and status, from the lines of its access log.
+
+use std::collections::BTreeMap;
+
+use kctl_kong::admin_api::USER_AGENT;
+use kctl_kong::logs::access_log::{API_SERVERS, ChosenLog, NoLog, read_response};
+use kctl_kong::logs::error_log::GATEWAY_ERRORS;
+use kctl_kong::logs::log_file::LogFile;
+use kctl_log_format::{Period, Response, TimeParser};
+use kctl_shared::routes::{RouteCounts, RouteKey};
+use kctl_shared::time::Timestamp;
+use memchr::memmem::Finder;
+use rustc_hash::FxHashMap;
+
+use super::batch::Batch;
+use super::log_files::{Sharing, lines, read_chunks};
+use super::sent_probes::SentProbes;
+
+/// Older requests say nothing about the present.
+pub(super) const MAX_AGE_MS: u64 = 600_000;
+/// Most batches with a route in one sample. Further lines count only for the node.
+const MAX_BATCHES: usize = 50_000;
+/// What monitors ask Kong's APIs for.
+const MONITORED_PATHS: [&[u8]; 3] = [b"/status", b"/status/ready", b"/metrics"];
+/// The first segments of the Admin API's paths.
+const ADMIN_SEGMENTS: &[&str] = &[
+    "acls",
+    "acme",
+    "basic-auths",
+    "ca_certificates",
+    "cache",
+    "certificates",
+    "clustering",
+    "config",
+    "consumers",
+    "debug",
+    "endpoints",
+    "filter-chains",
+    "hmac-auths",
+    "jwts",
+    "key-auths",
+    "key-sets",
+    "keys",
+    "metrics",
+    "oauth2",
+    "oauth2_tokens",
+    "plugins",
+    "proxy-cache",
+    "routes",
+    "schemas",
+    "services",
+    "snis",
+    "status",
+    "tags",
+    "targets",
+    "timers",
+    "upstreams",
+    "vaults",
+];
+
+/// Finds the route of a response. If it gets a segment, the path of a route must name that.
+pub(super) type Attribute<'a> = dyn FnMut(&Response<'_>, Option<&str>) -> Option<RouteKey> + 'a;
+
+#[derive(Debug)]
+pub(super) struct AccessLog {
+    pub file: LogFile,
+    pub chosen: ChosenLog,
+    sharing: Sharing,
+    /// The first lines of a request, in a format that has several.
+    unfinished: Vec<u8>,
+    scratch: Scratch,
+}
+
+/// Memory that stays from one sample to the next while there is traffic. The allocator would give
+/// it back to the kernel in between.
+#[derive(Debug, Default)]
+struct Scratch {
+    chunk: Vec<u8>,
+    positions: FxHashMap<BatchKey, usize>,
+}
+
+/// What is new in the log.
+#[derive(Debug, Default)]
+pub(super) struct Lines {
+    /// The responses to clients, oldest first.
+    pub batches: Vec<Batch>,
+    pub probes: RouteCounts,
+    /// The number of all responses, with probes and outdated lines.
+    pub responses: u64,
+    /// Other lines, if only the proxy writes to the file. Each is a request or a stream session.
+    pub unreadable: u64,
+    /// Those of `unreadable` that have Kong's format for stream sessions.
+    pub session_count: u64,
+    /// Each line of the proxy is in `responses` or in `unreadable`.
+    pub is_complete: bool,
+    /// Those of `unreadable` that have a recent time, by their second.
+    pub sessions: BTreeMap<Timestamp, u64>,
+}
+
+/// Whether the times of lines matter.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Age {
+    /// They were written since the last sample.
+    Fresh,
+    /// They were written at any time up to this one.
+    Before(Timestamp),
+}
+
+impl AccessLog {
+    pub fn new(file: LogFile, chosen: ChosenLog, sharing: Sharing) -> Self {
+        Self {
+            file,
+            chosen,
+            sharing,
+            unfinished: Vec::new(),
+            scratch: Scratch::default(),
+        }
+    }
+
+    pub fn read(
+        &mut self,
+        age: Age,
+        probes: &mut SentProbes,
+        attribute: &mut Attribute<'_>,
+    ) -> Lines {
+        let Scratch { chunk, positions } = &mut self.scratch;
+        // There will be about as many as in the last sample.
+        let batches = Vec::with_capacity(positions.len() + positions.len() / 4);
+        positions.clear();
+        let mut counter = Counter {
+            log: &self.chosen,
+            sharing: self.sharing,
+            age,
+            probes,
+            attribute,
+            own_user_agent: Finder::new(USER_AGENT.as_str()),
+            times: TimeParser::default(),
+            positions,
+            lines: Lines {
+                batches,
+                ..Lines::default()
+            },
+        };
+        let mut buffer = Vec::new();
+        read_chunks(&mut self.file, chunk, |text| {
+            for line in lines(text) {
+                if self.chosen.format.lines_per_request > 1 {
+                    counter.count_part(line, &mut self.unfinished, &mut buffer);
+                } else if !counter.count(line, &mut buffer) {
+                    counter.count_unreadable(line);
+                }
+            }
+        });
+        let mut lines = counter.lines;
+        if lines.responses == 0 {
+            self.scratch = Scratch::default();
+        }
+        lines.is_complete = self.sharing == Sharing::Exclusive
+            || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
+        // In the order of their routes, they pass through the ledger's memory without jumps.
+        lines.batches.sort_by_cached_key(|batch| {
+            (
+                batch.period.map_or(Timestamp(0), |period| period.earliest),
+                batch.route.unwrap_or_default(),
+            )
+        });
+        lines
+    }
+}
+
+/// What the lines of a batch share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct BatchKey {
+    route: Option<RouteKey>,
+    earliest: Option<Timestamp>,
+}
+
+struct Counter<'a, 'f> {
+    log: &'a ChosenLog,
+    sharing: Sharing,
+    age: Age,
+    probes: &'a mut SentProbes,
+    attribute: &'a mut Attribute<'f>,
+    /// Finds the agent's requests to Kong's APIs.
+    own_user_agent: Finder<'static>,
+    times: TimeParser,
+    /// The index of each batch in `lines`.
+    positions: &'a mut FxHashMap<BatchKey, usize>,
+    lines: Lines,
+}
+
+impl Counter<'_, '_> {
+    /// Collects the lines of one request in `unfinished`, and counts it with its last line.
+    fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, buffer: &mut Vec<u8>) {
+        unfinished.extend_from_slice(line);
+        let line_count = memchr::memchr_iter(b'\n', unfinished).count() + 1;
+        if line_count == self.log.format.lines_per_request {
+            if self.count(unfinished, buffer) {
+                unfinished.clear();
+                return;
+            }
+            if let Some(first_end) = memchr::memchr(b'\n', unfinished) {
+                unfinished.drain(..=first_end);
+            }
+        }
+        unfinished.push(b'\n');
+    }
+
+    /// Returns whether the line has the log's format.
+    fn count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
+        let Some(response) = read_response(&self.log.format, line, buffer) else {
+            return false;
+        };
+        if self.sharing != Sharing::Exclusive && self.is_from_api(line, &response) {
+            return true;
+        }
+        self.lines.responses += 1;
+        let period = self.parse_time(response.time);
+        let mut counts = RouteCounts::of(1, response.status, response.request_time_ms);
+        if self.probes.claim(&response, period) {
+            self.lines.probes += counts;
+            return true;
+        }
+        if period.is_some_and(|period| self.is_outdated(period)) {
+            return true;
+        }
+
+        if matches!(response.upstream_status, Some(500..600)) {
+            counts.upstream_errors = counts.server_errors;
+        }
+        let key = BatchKey {
+            route: self.find_route(&response),
+            earliest: period.map(|period| period.earliest),
+        };
+        let batch = self.find_batch(key, period);
+        batch.counts += counts;
+        if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
+            batch.gateway_errors += 1;
+        }
+        true
+    }
+
+    fn count_unreadable(&mut self, line: &[u8]) {
+        if self.sharing != Sharing::Exclusive || line.is_empty() {
+            return;
+        }
+        self.lines.unreadable += 1;
+        // Kong logs stream sessions to the same file, with the time in brackets.
+        let mut parts = line.split(|byte| matches!(byte, b'[' | b']'));
+        let time = parts.nth(1);
+        let rest = parts.next().unwrap_or_default();
+        if rest.starts_with(b" TCP ") || rest.starts_with(b" UDP ") {
+            self.lines.session_count += 1;
+        }
+        if let Some(period) = self.parse_time(time)
+            && !self.is_outdated(period)
+        {
+            *self.lines.sessions.entry(period.earliest).or_default() += 1;
+        }
+    }
+
+    fn is_from_api(&self, line: &[u8], response: &Response<'_>) -> bool {
+        let is_api_name = |name: &[u8]| API_SERVERS.iter().any(|api| api.as_bytes() == name);
+        response.server_name.is_some_and(is_api_name)
+            || response
+                .server_port
+                .is_some_and(|port| self.log.api_ports.contains(&port))
+            || self.own_user_agent.find(line).is_some()
+    }
+
+    fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
+        let target = response.target?;
+        let names_server = response.server_name.is_some() || response.server_port.is_some();
+        if self.sharing != Sharing::SameFormat || names_server {
+            return (self.attribute)(response, None);
+        }
+        if MONITORED_PATHS.contains(&target) {
+            return None;
+        }
+        let first = target.split(|byte| matches!(byte, b'/' | b'?')).nth(1);
+        let segment = ADMIN_SEGMENTS
+            .iter()
+            .find(|segment| Some(segment.as_bytes()) == first);
+        (self.attribute)(response, segment.copied())
+    }
+
+    fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
+        let Age::Before(now) = self.age else {
+            return None;
+        };
+        let period = self.times.parse(time?)?;
+        Some(Period {
+            earliest: period.earliest.min(now),
+            latest: period.latest.min(now),
+        })
+    }
+
+    fn is_outdated(&self, period: Period) -> bool {
+        matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
+    }
+
+    fn find_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
+        let batches = &mut self.lines.batches;
+        if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&key) {
+            key.route = None;
+        }
+        let index = *self.positions.entry(key).or_insert_with(|| {
+            batches.push(Batch {
+                route: key.route,
+                period,
+                ..Batch::default()
+            });
+            batches.len() - 1
+        });
+        &mut batches[index]
+    }
+}

@@ -1,0 +1,189 @@
+//! Holds the table that attributes requests to Kong's routes, and the routes of each change in
+//! progress. `reading` fetches them from Kong when the `schedule` says so.
+
+mod reading;
+mod schedule;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_agent_core::gateway::RouteSets;
+use kctl_rehearsal::route_table::{Miss, PluginScopes, RouteTable, Selection};
+use kctl_shared::routes::{RouteKey, RouteSelector, RouteWatches};
+
+use schedule::{Need, Outcome, Schedule};
+
+/// Kong's answer to a request that matches no route.
+const NOT_FOUND: u16 = 404;
+
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    table: RouteTable,
+    /// Identifies the configuration behind `table`, on a node without a database.
+    version: Option<reading::Version>,
+    /// What the requests since the last reading call for.
+    need: Cell<Need>,
+    schedule: Schedule,
+    lookups: BTreeMap<String, Lookup>,
+    /// The keys that may have got Kong's own 404s during the changes in progress.
+    doubted: BTreeSet<RouteKey>,
+    /// The changes whose routes may have had requests that count only for the node.
+    crowded_watches: BTreeSet<String>,
+}
+
+/// The routes of one change.
+#[derive(Debug)]
+struct Lookup {
+    selector: RouteSelector,
+    /// The error says why Kong's routes could not be read.
+    selection: Result<Selection, String>,
+}
+
+impl Routes {
+    /// Finds the route of a request. `host` may have a port, and `target` a query.
+    pub fn attribute(
+        &mut self,
+        method: Option<&[u8]>,
+        host: Option<&[u8]>,
+        target: &[u8],
+        status: Option<u16>,
+    ) -> Option<RouteKey> {
+        let found = self.table.attribute(method, host, target);
+        self.raise_need(match found {
+            Err(Miss::NoRoute) => Need::UnknownRoute,
+            Ok(_) | Err(Miss::TooManyRoutes) => Need::Traffic,
+        });
+        let found = found.ok()?;
+        if found.is_tentative && status == Some(NOT_FOUND) && !self.lookups.is_empty() {
+            self.doubted.insert(found.key);
+        }
+        Some(found.key)
+    }
+
+    /// See [`RouteTable::names_segment`].
+    pub fn name_segment(&self, target: &[u8], segment: &str) -> bool {
+        // The route that names it may not have been read yet.
+        self.raise_need(Need::Traffic);
+        self.table.names_segment(target, segment)
+    }
+
+    /// Finds the route that a label of the `prometheus` plugin names.
+    pub fn find_by_label(&self, name_or_id: &str) -> Option<RouteKey> {
+        let key = self.table.find_by_label(name_or_id);
+        // Requests without a route have an empty label.
+        let is_known = key.is_some() || name_or_id.is_empty();
+        self.raise_need(if is_known {
+            Need::Traffic
+        } else {
+            Need::UnknownLabel
+        });
+        key
+    }
+
+    pub fn match_by_host(&self) -> bool {
+        self.table.matches_by_host()
+    }
+
+    /// See [`RouteTable::list_shared_keys`].
+    pub fn list_groups(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
+        self.table.list_shared_keys()
+    }
+
+    /// The routes of those `watches` that have been looked up.
+    pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
+        self.lookups.retain(|key, _| watches.contains_key(key));
+        if self.lookups.is_empty() {
+            self.doubted.clear();
+        }
+        self.note_crowded_watches();
+        self.crowded_watches.retain(|key| watches.contains_key(key));
+        let sets = self.lookups.iter_mut().map(|(key, lookup)| {
+            let set = match &mut lookup.selection {
+                Ok(selection) if selection.has_only_stream_routes() => {
+                    Err("it has only stream routes".to_owned())
+                }
+                Ok(_) if self.crowded_watches.contains(key) => {
+                    Err("the access log cannot tell its routes from many others".to_owned())
+                }
+                Ok(selection) => Ok(selection.update(&self.table, &self.doubted)),
+                Err(cause) => Err(cause.clone()),
+            };
+            (key.clone(), set)
+        });
+        sets.collect()
+    }
+
+    fn note_crowded_watches(&mut self) {
+        let crowded = self.table.take_crowded_keys();
+        for (watch, lookup) in &self.lookups {
+            if let Ok(selection) = &lookup.selection
+                && crowded.iter().any(|key| selection.affects(*key))
+            {
+                self.crowded_watches.insert(watch.clone());
+            }
+        }
+    }
+
+    fn raise_need(&self, need: Need) {
+        self.need.set(need.max(self.need.get()));
+    }
+
+    fn find_need(&self, watches: &RouteWatches) -> Need {
+        let needs = watches
+            .iter()
+            .map(|(key, selector)| match self.lookups.get(key) {
+                Some(lookup) if lookup.selector != *selector => Need::NewWatch,
+                Some(lookup) if lookup.selection.is_err() => Need::FailedWatch,
+                Some(_) => Need::Nothing,
+                None => Need::NewWatch,
+            });
+        needs.fold(self.need.get(), Need::max)
+    }
+
+    /// Replaces the table, and the selections, which refer to it.
+    fn replace_table(
+        &mut self,
+        table: RouteTable,
+        watches: &RouteWatches,
+        plugins: &PluginScopes,
+    ) -> Outcome {
+        self.note_crowded_watches();
+        let former = std::mem::replace(&mut self.table, table);
+        let outcome = if self.table.has_same_routes(&former) {
+            Outcome::SameRoutes
+        } else {
+            Outcome::OtherRoutes
+        };
+        self.table.inherit_from(former);
+        self.look_up(watches, plugins);
+        outcome
+    }
+
+    fn look_up(&mut self, watches: &RouteWatches, plugins: &PluginScopes) {
+        let lookups = watches.iter().map(|(key, selector)| {
+            let lookup = Lookup {
+                selector: selector.clone(),
+                selection: Ok(Selection::new(&self.table, selector, plugins)),
+            };
+            (key.clone(), lookup)
+        });
+        self.lookups = lookups.collect();
+    }
+
+    /// Gives `cause` to the watches without routes. The others keep theirs.
+    fn note_failure(&mut self, watches: &RouteWatches, cause: &str) {
+        for (key, selector) in watches {
+            let has_routes = self
+                .lookups
+                .get(key)
+                .is_some_and(|lookup| lookup.selector == *selector && lookup.selection.is_ok());
+            if !has_routes {
+                let lookup = Lookup {
+                    selector: selector.clone(),
+                    selection: Err(cause.to_owned()),
+                };
+                self.lookups.insert(key.clone(), lookup);
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Reads Kong's routes and the configurations of watched plugins, wherever the node keeps them.
+
+use std::fs;
+use std::time::Duration;
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_host::blocking::run_blocking;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::config_cache;
+use kctl_kong::installation;
+use kctl_kong::logs::{access_log, log_file};
+use kctl_rehearsal::planner::{Kind, Source};
+use kctl_rehearsal::route_table::{Inventory, PluginScopes, RouteTable, Router};
+use kctl_shared::codes::Code;
+use kctl_shared::routes::RouteWatches;
+use kctl_shared::spec::{ConfigHome, Failure};
+use tokio::time::Instant;
+
+use super::super::has_proxy;
+use super::schedule::{Need, Outcome};
+use crate::Kong;
+
+/// A node whose last request is older than this counts as idle when the agent starts.
+const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
+
+/// Changes with the configuration of a node without a database.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Version {
+    Hash(String),
+    Cache(config_cache::Version),
+    Files(u64),
+}
+
+impl Kong {
+    pub(crate) async fn read_routes_if_log_is_recent(&self) {
+        if self
+            .find_age_of_last_request()
+            .is_some_and(|age| age < RECENT_TRAFFIC)
+        {
+            self.routes.lock().raise_need(Need::Traffic);
+            self.read_routes_if_due(&RouteWatches::new()).await;
+        }
+    }
+
+    fn find_age_of_last_request(&self) -> Option<Duration> {
+        let prepared = self.read_prepared_cached().ok()?;
+        let master = self.running_processes().ok()?.master.pid;
+        let log = access_log::choose(self.prefix(), &prepared).ok()?;
+        let metadata = fs::metadata(log_file::locate_for(master, self.prefix(), &log.name)).ok()?;
+        let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
+        (metadata.len() > 0).then_some(age)
+    }
+
+    pub(crate) async fn read_routes_if_due(&self, watches: &RouteWatches) {
+        let need = self.routes.lock().find_need(watches);
+        if !self.routes.lock().schedule.is_due(need, Instant::now()) {
+            return;
+        }
+        let Ok(prepared) = self.read_prepared_cached() else {
+            return self
+                .routes
+                .lock()
+                .note_failure(watches, "Kong's settings cannot be read");
+        };
+        if !has_proxy(&prepared) {
+            self.routes.lock().replace_table(
+                RouteTable::default(),
+                watches,
+                &PluginScopes::default(),
+            );
+            return;
+        }
+        // The reading stays due, so it follows as soon as the obstacle is gone.
+        if let Some(obstacle) = self.find_obstacle_to_routes(&prepared) {
+            return self.routes.lock().note_failure(watches, obstacle);
+        }
+
+        let result = self.read_routes(&prepared, watches, need).await;
+        let mut routes = self.routes.lock();
+        let outcome = result.unwrap_or_else(|failure| {
+            tracing::debug!("cannot read Kong's routes: {}", failure.message);
+            routes.note_failure(watches, &describe_briefly(failure));
+            Outcome::Failed
+        });
+        routes.need.set(Need::Nothing);
+        routes.schedule.record(need, outcome, Instant::now());
+    }
+
+    fn find_obstacle_to_routes(&self, prepared: &KongEnv) -> Option<&'static str> {
+        if prepared.dialect.version < KongVersion::new(1, 0, 0) {
+            Some("Kong is older than 1.0")
+        } else if self.running_processes().is_err() {
+            Some("Kong is not running")
+        } else if self.database_outage.ongoing().is_some() {
+            Some("Kong cannot reach its database")
+        } else {
+            None
+        }
+    }
+
+    async fn read_routes(
+        &self,
+        prepared: &KongEnv,
+        watches: &RouteWatches,
+        need: Need,
+    ) -> Result<Outcome, Failure> {
+        // The version comes first, so that a change during the reading causes another one.
+        let version = self.read_config_version(prepared).await;
+        if need.accepts_same_version() && version.is_some() && version == self.routes.lock().version
+        {
+            return Ok(Outcome::SameVersion);
+        }
+
+        let router = find_router(prepared);
+        let outcome = if let Some(api) = self.admin_api(prepared) {
+            self.read_table(&api.open_workspaces().await?, router, watches)
+                .await?
+        } else {
+            let mut kinds = vec![Kind::Services, Kind::Routes];
+            if !watches.is_empty() {
+                kinds.push(Kind::Plugins);
+            }
+            let workspaces = self.read_stored_entities(prepared, kinds).await?;
+            self.read_table(&workspaces, router, watches).await?
+        };
+        if outcome != Outcome::Skipped {
+            self.routes.lock().version = version;
+        }
+        Ok(outcome)
+    }
+
+    /// Reads plugins and routes together, because ids may not outlast a reload.
+    async fn read_table(
+        &self,
+        workspaces: &[impl Source],
+        router: Router,
+        watches: &RouteWatches,
+    ) -> Result<Outcome, Failure> {
+        let plugins = PluginScopes::read(workspaces, watches).await?;
+        let is_idle = self.routes.lock().need.get() == Need::Nothing;
+        if is_idle
+            && watches
+                .values()
+                .all(|selector| plugins.selects_nothing(selector))
+        {
+            self.routes.lock().look_up(watches, &plugins);
+            return Ok(Outcome::Skipped);
+        }
+
+        let inventory = Inventory::read(workspaces, router).await?;
+        let row_count = inventory.row_count() + plugins.row_count();
+        let table = run_blocking(move || Ok(RouteTable::new(inventory))).await?;
+        let mut routes = self.routes.lock();
+        routes.schedule.row_count = row_count;
+        Ok(routes.replace_table(table, watches, &plugins))
+    }
+
+    async fn read_config_version(&self, prepared: &KongEnv) -> Option<Version> {
+        match (prepared.home(), self.admin_api(prepared)) {
+            (ConfigHome::Database, _) => None,
+            (_, Some(api)) => api.configuration_hash().await.ok()?.map(Version::Hash),
+            (ConfigHome::DataPlane, None) => {
+                config_cache::read_version(self.prefix(), prepared).map(Version::Cache)
+            }
+            (ConfigHome::File | ConfigHome::Posted, None) => {
+                let settings = KongEnv::path(self.prefix(), &prepared.dialect);
+                let file = self.declarative_file_path(prepared).unwrap_or(settings);
+                Some(Version::Files(installation::stamp([file])))
+            }
+        }
+    }
+}
+
+fn find_router(prepared: &KongEnv) -> Router {
+    if prepared.dialect.version < KongVersion::new(3, 0, 0) {
+        Router::Legacy
+    } else if prepared.get("router_flavor") == Some("expressions") {
+        Router::Expressions
+    } else {
+        Router::Traditional
+    }
+}
+
+/// Other messages are long, and differ from node to node.
+fn describe_briefly(failure: Failure) -> String {
+    match failure.code {
+        Code::NO_ADMIN_API | Code::DATABASE_UNREACHABLE => failure.message,
+        code => format!("reading Kong's routes failed with {code}"),
+    }
+}

@@ -1,0 +1,340 @@
+//! Follows Kong's logs and kctl's plugin servers from one traffic sample to the next.
+//!
+//! A reload may change the logs, their format and the plugins' files, so the sampler sets up its
+//! sources again whenever the serving workers change.
+//!
+//! A *sample* has the responses, Lua errors and crashes since the last one. In all functions,
+//! `prepared` is the settings that `kong prepare` wrote, and `master` is the pid of nginx's master.
+
+use std::fs;
+use std::path::Path;
+
+use kctl_agent_core::gateway::{ServerExit, TrafficSample};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::resolve;
+use kctl_kong::logs::access_log::{self, NoLog};
+use kctl_kong::logs::log_file::{self, FileId, LogFile};
+use kctl_kong::logs::uncaught::{self, Module};
+use kctl_kong::logs::{entry, error_log};
+use kctl_kong::process::{self, ProcessId, plugin_servers};
+use kctl_kong::servers::Server;
+use kctl_log_format::{Fields, split_request_line};
+use kctl_shared::name::PluginName;
+use kctl_shared::routes::RouteKey;
+use kctl_shared::time::Timestamp;
+use tokio::time::Instant;
+
+use super::has_proxy;
+use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
+use super::responses::{AccessLog, Age, Lines};
+use super::routes::Routes;
+use super::sent_probes::SentProbes;
+use super::sources::{Inputs, Sources};
+use super::upstreams::{self, FailureCounts};
+
+/// One sample keeps at most this many of the lines that plugins logged themselves.
+const MAX_PLUGIN_LINES: usize = 32;
+
+/// The open sources of traffic samples, each with the position up to which it was read.
+#[derive(Debug, Default)]
+pub(crate) struct Sampler {
+    /// When a serving worker last crashed.
+    pub crashed_at: Option<Instant>,
+
+    /// The processes for which the sources below were set up; `None` before the first sample.
+    pub(super) worker_set: Option<WorkerSet>,
+    pub(super) error_logs: Vec<LogFile>,
+    pub(super) access_log: Option<AccessLog>,
+    pub(super) probes: SentProbes,
+    pub(super) sources: Sources,
+    /// The Lua files of kctl's plugins, to attribute errors to them.
+    pub(super) modules: Vec<Module>,
+    /// The access log showed whether Kong had traffic before the first sample.
+    pub(super) has_history: bool,
+    /// The files of the first error log when the master was last seen to have one of them open.
+    verified_log_files: Option<Vec<FileId>>,
+    servers: Vec<WatchedServer>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct WorkerSet {
+    pub master: ProcessId,
+    pub workers: Vec<ProcessId>,
+}
+
+/// A plugin server of kctl that Kong's settings name.
+#[derive(Debug)]
+struct WatchedServer {
+    server: Server,
+    /// Its number of exits at the last sample.
+    exit_count: Option<u64>,
+}
+
+#[derive(Default)]
+struct ErrorLogTotals {
+    upstream_failures: FailureCounts,
+    skipped_bytes: u64,
+}
+
+impl Sampler {
+    /// Opens Kong's logs. Logs that are already open keep their position.
+    pub(super) fn open_logs(&mut self, prefix: &Path, prepared: &KongEnv, master: i32) {
+        let locate = |name: &str| log_file::locate_for(master, prefix, name);
+        let mut open_logs = self.take_open_logs();
+
+        let mut error_paths = Vec::from(name_error_logs(prepared).map(locate));
+        error_paths.dedup();
+        self.error_logs = error_paths
+            .iter()
+            .map(|path| reuse_or_open(&mut open_logs, path, CHUNK_BYTES))
+            .collect();
+        self.verified_log_files = None;
+
+        // Only the first sample reads earlier requests.
+        let is_first_sample = self.worker_set.is_none();
+        let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
+
+        // An open log may still follow a rotated file that nginx writes to.
+        let is_readable = |name: &str| {
+            let path = locate(name);
+            let fresh = LogFile::near_end(&path, 0);
+            let mut logs = open_logs.iter().chain([&fresh]);
+            logs.any(|log| log.path() == path && log.is_written_by(master))
+        };
+        // A stream proxy logs its sessions to the same file by default, so it needs that log too.
+        let choice = if has_proxy(prepared) {
+            access_log::choose_readable(prefix, |key| prepared.get(key), is_readable)
+        } else {
+            Err(NoLog::NoProxy)
+        };
+        if let Ok(chosen) = &choice {
+            let file = reuse_or_open(&mut open_logs, &locate(&chosen.name), history_bytes);
+            let sharing = Sharing::of(&file, chosen, &self.error_logs, locate);
+            self.access_log = Some(AccessLog::new(file, chosen.clone(), sharing));
+        }
+        self.sources.set_log(choice);
+    }
+
+    /// Removes all log files from the sampler, so that the caller can reuse or close them.
+    fn take_open_logs(&mut self) -> Vec<LogFile> {
+        let mut logs = std::mem::take(&mut self.error_logs);
+        logs.extend(self.access_log.take().map(|log| log.file));
+        logs
+    }
+
+    /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
+    pub(super) fn watch_servers(&mut self, prepared: &KongEnv) {
+        self.servers = plugin_servers::of(prepared)
+            .into_iter()
+            .filter_map(|server| server.managed_server())
+            .map(|server| {
+                let previous = self.servers.iter().find(|watched| watched.server == server);
+                let exit_count = previous.and_then(|watched| watched.exit_count);
+                WatchedServer { server, exit_count }
+            })
+            .collect();
+    }
+
+    /// Adds new errors, crashes and exits of servers to `sample`. Returns what the logs say about
+    /// responses.
+    pub(super) fn read_into(
+        &mut self,
+        sample: &mut TrafficSample,
+        prepared: &KongEnv,
+        master: i32,
+        routes: &mut Routes,
+    ) -> Inputs {
+        let now = Timestamp::now();
+        let age = if self.sources.is_buffered() {
+            Age::Before(now)
+        } else {
+            Age::Fresh
+        };
+        self.probes.expire(now);
+        // nginx logs an upstream's failure before the response. So if the error log is read second,
+        // it has the failure behind every response that was read.
+        let lines = self.read_access_log(age, routes);
+        let totals = self.read_error_logs(prepared, master, routes, sample);
+        sample.exits = self.read_exits(prepared);
+
+        sample.unreadable = self.find_error_log_problem(prepared, master);
+        if sample.unreadable.is_none() && totals.skipped_bytes > 0 {
+            sample.unreadable = Some("it grows too fast to read all of it".to_owned());
+        }
+        Inputs {
+            lines,
+            failures: sample
+                .unreadable
+                .is_none()
+                .then_some(totals.upstream_failures),
+            ..Inputs::default()
+        }
+    }
+
+    pub(super) fn read_access_log(&mut self, age: Age, routes: &mut Routes) -> Lines {
+        let Some(log) = &mut self.access_log else {
+            return Lines::default();
+        };
+        log.read(age, &mut self.probes, &mut |response, segment| {
+            let target = response.target?;
+            if segment.is_some_and(|segment| !routes.name_segment(target, segment)) {
+                return None;
+            }
+            routes.attribute(
+                response.method,
+                response.host,
+                target,
+                Some(response.status),
+            )
+        })
+    }
+
+    fn read_error_logs(
+        &mut self,
+        prepared: &KongEnv,
+        master: i32,
+        routes: &mut Routes,
+        sample: &mut TrafficSample,
+    ) -> ErrorLogTotals {
+        let fields = self.access_log.as_ref().map(|log| log.chosen.fields);
+        let version = prepared.dialect.version;
+        let mut totals = ErrorLogTotals::default();
+        for log in &mut self.error_logs {
+            totals.skipped_bytes += read_chunks(log, &mut Vec::new(), |text| {
+                for entry in &entry::entries(&entry::decode(text)) {
+                    if error_log::blames_upstream(entry) {
+                        let route = find_route_of_entry(entry, fields, routes);
+                        *totals.upstream_failures.entry(route).or_default() += 1;
+                    } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
+                        sample.errors.push(error);
+                    } else {
+                        sample.crashes.extend(error_log::parse_crash(entry, master));
+                        if sample.logged.len() < MAX_PLUGIN_LINES {
+                            sample.logged.extend(uncaught::parse_plugin_log(entry));
+                        }
+                    }
+                }
+            });
+        }
+        totals
+    }
+
+    /// The latest exit of each server that has had one since the last sample. A server restarts at
+    /// most once a second.
+    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
+        // Going through ticks converts the file's time to a `Timestamp` that is not in the future.
+        let in_use_since = process::time_of(process::ticks_of(prepared.modified));
+        let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
+
+        let mut new_exits = Vec::new();
+        for WatchedServer { server, exit_count } in &mut self.servers {
+            let exits = server.exits();
+            let is_new = match *exit_count {
+                Some(previous_count) => exits.count > previous_count,
+                // The server has no earlier count. Its exit is new if it is recent, and happened
+                // under the current settings.
+                None => exits.at >= since,
+            };
+            *exit_count = Some(exits.count);
+            if is_new {
+                new_exits.push(ServerExit {
+                    plugin: server.plugin.clone(),
+                    release: server.digest,
+                    message: format!("its server {}", exits.last),
+                });
+            }
+        }
+        new_exits
+    }
+
+    /// Explains why the agent cannot see the errors of plugins in the error log; `None` if it can.
+    /// Caches a successful check in `verified_log_files`.
+    fn find_error_log_problem(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
+        if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
+            return Some(format!("log_level = {level} hides errors"));
+        }
+
+        // Searching the master's open files is needed only after the log's files have changed.
+        let log = self.error_logs.first()?;
+        let files = Some(Vec::from_iter(log.ids()));
+        if self.verified_log_files == files || log.is_written_by(master) {
+            self.verified_log_files = files;
+            return None;
+        }
+        let setting = prepared.get("proxy_error_log").unwrap_or("logs/error.log");
+        Some(format!(
+            "proxy_error_log = {setting} is not a readable file that Kong writes to"
+        ))
+    }
+}
+
+/// The route of the request in an entry of the error log. It uses only the `fields` that the access
+/// log has too, so that both logs give the same route.
+fn find_route_of_entry(
+    entry: &entry::Entry<'_>,
+    fields: Option<Fields>,
+    routes: &mut Routes,
+) -> Option<RouteKey> {
+    let (request, host) = upstreams::parse_context(entry.context)?;
+    let (method, target) = split_request_line(request.as_bytes())?;
+    let host = host.map(str::as_bytes);
+    match fields {
+        Some(fields) if fields.path => routes.attribute(
+            fields.method.then_some(method),
+            if fields.host { host } else { None },
+            target,
+            None,
+        ),
+        _ => routes.attribute(Some(method), host, target, None),
+    }
+}
+
+/// Takes the log at `path` out of `open_logs`, or opens it `history_bytes` before its end.
+fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) -> LogFile {
+    match open_logs.iter().position(|log| log.path() == path) {
+        Some(index) => open_logs.remove(index),
+        None => LogFile::near_end(path, history_bytes),
+    }
+}
+
+/// The Lua files of all plugins in a link directory.
+pub(super) fn list_modules(link_dir: &Path) -> Vec<Module> {
+    let mut modules = Vec::new();
+    for entry in read_entries(&link_dir.join("kong/plugins")) {
+        let Some(Ok(plugin)) = entry.file_name().to_str().map(PluginName::parse) else {
+            continue;
+        };
+        let mut files = resolve::extras_of(link_dir, &plugin);
+        files.extend(list_plugin_files(link_dir, &plugin));
+        modules.extend(files.into_iter().map(|path| Module {
+            plugin: plugin.to_string(),
+            path,
+        }));
+    }
+    modules
+}
+
+/// All files below the plugin's own directory, as paths relative to `link_dir`.
+fn list_plugin_files(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
+    let mut files = Vec::new();
+    let mut unvisited_dirs = vec![format!("kong/plugins/{plugin}")];
+    while let Some(dir) = unvisited_dirs.pop() {
+        for entry in read_entries(&link_dir.join(&dir)) {
+            let path = format!("{dir}/{}", entry.file_name().display());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                unvisited_dirs.push(path);
+            } else {
+                files.push(path);
+            }
+        }
+    }
+    files
+}
+
+/// The readable entries of a directory.
+fn read_entries(dir: &Path) -> Vec<fs::DirEntry> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.flatten().collect(),
+        Err(_) => Vec::new(),
+    }
+}

@@ -1,0 +1,184 @@
+//! Notices an access log that lacks most requests, although nginx's configuration promises them.
+//!
+//! nginx's request counter alone does not show that. It also counts requests to the Admin API and
+//! the Status API, and requests that have not ended. So a log is *silent* only if all of this holds
+//! twice in a row:
+//!
+//! - The counter rose by more than twice the lines.
+//! - There is a [`Doubt`] about the log: a reason to think that nginx does not write to it.
+//! - Clients are connected to the proxy's own ports.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use kctl_kong::logs::access_log::ChosenLog;
+use kctl_shared::time::Timestamp;
+
+use super::metrics::MIN_RATE;
+
+/// The shortest time over which the counter and an unbuffered log are compared.
+const MIN_WINDOW_MS: u64 = 1_000;
+/// Fewer requests may be the noise of the counter.
+const MIN_REQUESTS: u64 = 6;
+
+/// Why a log may lack requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Doubt {
+    OtherFormat,
+    Bypassed,
+    DiskFull,
+    NeverWritten,
+}
+
+impl Doubt {
+    pub fn describe(self, log: &ChosenLog) -> String {
+        let ChosenLog {
+            name, format_name, ..
+        } = log;
+        match self {
+            Self::OtherFormat => format!("kctl cannot read the lines of log_format {format_name}"),
+            Self::Bypassed => format!("the access log {name} lacks most requests"),
+            Self::DiskFull => format!("the disk of the access log {name} is full"),
+            Self::NeverWritten => {
+                format!("the access log {name} stays empty while Kong counts requests")
+            }
+        }
+    }
+}
+
+/// Facts that cost something to find out, so they are asked for only if lines are missing.
+pub(super) trait Witness {
+    fn is_disk_full(&self) -> bool;
+    fn list_clients(&self) -> Clients;
+}
+
+/// The connections to the proxy.
+#[derive(Debug, Default)]
+pub(super) struct Clients {
+    pub is_any_open: bool,
+    /// The clients' ends of the connections that were closed in the last minute.
+    pub closed: BTreeSet<SocketAddr>,
+}
+
+/// What one sample, or several, have counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tally {
+    /// The rise of nginx's counter.
+    pub counted: u64,
+    pub logged: u64,
+    pub unreadable: u64,
+    /// The requests in flight at the end; `None` without a reading.
+    pub in_flight: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Trusted,
+    Suspected(Clients),
+    Silent(Doubt),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Silence {
+    pub has_had_lines: bool,
+    state: State,
+    window: Tally,
+    window_began_at: Timestamp,
+    in_flight_before: u64,
+}
+
+impl Silence {
+    pub fn cause(&self) -> Option<Doubt> {
+        match self.state {
+            State::Silent(doubt) => Some(doubt),
+            State::Trusted | State::Suspected(_) => None,
+        }
+    }
+
+    pub fn is_trusted(&self) -> bool {
+        matches!(self.state, State::Trusted)
+    }
+
+    pub fn record(
+        &mut self,
+        tally: Tally,
+        log: &ChosenLog,
+        witness: &impl Witness,
+        now: Timestamp,
+    ) {
+        self.window.counted += tally.counted;
+        self.window.logged += tally.logged;
+        self.window.unreadable += tally.unreadable;
+
+        // A buffer holds back at most a third of the lines of such a window.
+        let min_ms = log
+            .buffering
+            .max_delay_ms()
+            .saturating_mul(3)
+            .max(MIN_WINDOW_MS);
+        let window_ms = now.0.abs_diff(self.window_began_at.0);
+        // A window ends with a reading, so that both figures cover the same time.
+        if let Some(in_flight) = tally.in_flight
+            && window_ms >= min_ms
+        {
+            let ended = (self.window.counted + self.in_flight_before).saturating_sub(in_flight);
+            if ended.max(self.window.logged) >= MIN_REQUESTS {
+                self.state = self.judge(ended, window_ms, log, witness);
+                self.window = Tally::default();
+                self.window_began_at = now;
+                self.in_flight_before = in_flight;
+            }
+        }
+    }
+
+    fn judge(&self, ended: u64, window_ms: u64, log: &ChosenLog, witness: &impl Witness) -> State {
+        // Recovery takes more, so that a log with half of the requests keeps its state.
+        let needed = if self.cause().is_some() {
+            ended * 2 / 3
+        } else {
+            ended / 2
+        };
+        if self.window.logged >= needed {
+            return State::Trusted;
+        }
+        let Some(doubt) = self.find_doubt(log, witness) else {
+            return State::Trusted;
+        };
+        if let Some(cause) = self.cause() {
+            return State::Silent(cause);
+        }
+        // A standby node gets health checks on its Status API, and bare connections on its proxy.
+        if doubt == Doubt::NeverWritten && ended * 1_000 < MIN_RATE * window_ms {
+            return State::Trusted;
+        }
+
+        let clients = witness.list_clients();
+        match &self.state {
+            State::Suspected(earlier)
+                if clients.is_any_open || !clients.closed.is_subset(&earlier.closed) =>
+            {
+                State::Silent(doubt)
+            }
+            State::Trusted if clients.is_any_open || !clients.closed.is_empty() => {
+                State::Suspected(clients)
+            }
+            _ => State::Trusted,
+        }
+    }
+
+    fn find_doubt(&self, log: &ChosenLog, witness: &impl Witness) -> Option<Doubt> {
+        if 2 * self.window.unreadable > self.window.counted {
+            Some(Doubt::OtherFormat)
+        } else if log.is_bypassed {
+            Some(Doubt::Bypassed)
+        } else if witness.is_disk_full() {
+            Some(Doubt::DiskFull)
+        } else if !self.has_had_lines {
+            Some(Doubt::NeverWritten)
+        } else {
+            None
+        }
+    }
+}

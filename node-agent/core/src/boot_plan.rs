@@ -1,0 +1,229 @@
+//! Decides which plugins a Kong that starts now should load. This is the pure part of the *boot
+//! gate*, the command that corrects kong.conf before Kong starts.
+//!
+//! The inputs are the spec (the node's desired state) and the ledger (the agent's state file). The
+//! ledger's `proven` list has the releases that Kong last ran, and `managed` has the names that
+//! kctl has added to Kong's `plugins` setting. In the result, `listed` plugins must be in that
+//! setting, and `unlisted` ones are removed from it.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{NodeSpec, ReleaseRef};
+
+use crate::ledger_state::LedgerState;
+use crate::wanted::WantedPlugins;
+
+/// The plugins to start with. The caller still has to link their files.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct BootPlan {
+    pub wanted: WantedPlugins,
+    /// Differences from the spec, one sentence each.
+    pub notes: Vec<String>,
+}
+
+/// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep
+/// their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
+pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> BootPlan {
+    let mut plan = BootPlan::default();
+    for (plugin, release) in &record.proven.listed {
+        if !spec.plugins.contains_key(plugin) {
+            plan.wanted.listed.insert(plugin.clone(), release.clone());
+        }
+    }
+
+    for (plugin, plugin_spec) in &spec.plugins {
+        let is_managed = record.managed.contains(plugin);
+        if !is_managed && conf_plugins.iter().any(|name| name == plugin.as_str()) {
+            plan.notes.push(format!(
+                "{plugin} was not added to kong.conf by kctl, so it is not changed"
+            ));
+            continue;
+        }
+
+        // A grant identifies one request of the control plane, so older failures do not count.
+        let failure = record.attempts.failure(plugin, plugin_spec.grant);
+        let release = match (&plugin_spec.enabled, failure) {
+            (Some(_), Some(failure)) => {
+                plan.notes.push(format!(
+                    "{plugin} failed on this node before ({failure}), so its last proven \
+                     state is kept"
+                ));
+                record.proven.listed.get(plugin)
+            }
+            (None, _) if record.attempts.was_in_use(plugin, plugin_spec.grant) => {
+                plan.notes.push(format!(
+                    "Kong's configuration still used {plugin}, so the agent removes it later"
+                ));
+                record.proven.listed.get(plugin)
+            }
+            (enabled, _) => enabled.as_ref(),
+        };
+
+        // Remove only the names that kctl has added. If kctl took the plugin over from the user
+        // and that operation is rolled back, the name stays for the user's own copy.
+        if let Some(release) = release {
+            plan.wanted.listed.insert(plugin.clone(), release.clone());
+        } else if is_managed && !record.takeovers.gives_back(plugin, plugin_spec) {
+            plan.wanted.unlisted.insert(plugin.clone());
+        }
+    }
+    plan
+}
+
+/// Records in the ledger that kong.conf has `wanted` now. After Kong's start, the agent then checks
+/// the whole list at once, instead of enabling the plugins one by one.
+pub fn record_arranged(
+    record: &mut LedgerState,
+    spec: &NodeSpec,
+    wanted: &WantedPlugins,
+    is_ephemeral: bool,
+) {
+    // Do not record a removal on a permanent node. Its service manager may start Kong from the
+    // files of an earlier `kong prepare`, which still list the plugin.
+    let removes_plugin = record
+        .proven
+        .listed
+        .keys()
+        .any(|plugin| !wanted.listed.contains_key(plugin));
+    if removes_plugin && !is_ephemeral {
+        return;
+    }
+
+    record
+        .next_start
+        .record_arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
+    record.proven = wanted.clone();
+}
+
+/// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that
+/// the spec does not name, and takes the group's release of a plugin that the user has listed too.
+pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
+    // With no names from kong.conf, no plugin counts as the user's.
+    let mut plan = plan(spec, record, &[]);
+    // A decommissioned (`released`) node keeps all its plugins.
+    plan.wanted
+        .listed
+        .retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));
+    plan
+}
+
+/// Plans a start without a spec, with the plugins of the `fallback` directory if there is one.
+///
+/// With `best_effort`, the releases of the last start are added, and win over the fallback's. The
+/// exception is a last start that itself used a fallback, because the present fallback may be
+/// newer.
+pub fn without_spec(
+    record: &LedgerState,
+    fallback: Option<&BTreeMap<PluginName, ReleaseRef>>,
+    best_effort: bool,
+) -> BootPlan {
+    let mut listed = fallback.cloned().unwrap_or_default();
+    let last_start_used_fallback = record.fallback.as_ref() == Some(&record.proven.listed);
+    let is_last_start_superseded = fallback.is_some() && last_start_used_fallback;
+    if best_effort && !is_last_start_superseded {
+        listed.extend(record.proven.listed.clone());
+    }
+    BootPlan {
+        wanted: WantedPlugins {
+            listed,
+            ..WantedPlugins::default()
+        },
+        notes: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kctl_shared::codes::Code;
+    use kctl_shared::digest::Digest;
+    use kctl_shared::spec::{Failure, Grant, PluginSpec};
+
+    fn name(name: &str) -> PluginName {
+        PluginName::parse(name).unwrap()
+    }
+
+    fn release(version: &str) -> ReleaseRef {
+        ReleaseRef::new(version, Digest::of(version.as_bytes()))
+    }
+
+    #[test]
+    fn plan_follows_the_spec_except_for_foreign_and_failed_plugins() {
+        let grant = Grant {
+            index: 7,
+            offset: 0,
+        };
+        let enabled = |version: &str| PluginSpec {
+            grant,
+            enabled: Some(release(version)),
+            ..PluginSpec::default()
+        };
+        let spec = NodeSpec {
+            generation: 7,
+            plugins: [
+                (name("new"), enabled("1.0.0")),
+                (
+                    name("gone"),
+                    PluginSpec {
+                        grant,
+                        ..PluginSpec::default()
+                    },
+                ),
+                (name("by-hand"), enabled("1.0.0")),
+                (name("broken"), enabled("2.0.0")),
+            ]
+            .into(),
+            ..crate::test_spec::empty()
+        };
+        let mut record = LedgerState::default();
+        record.managed.extend([name("gone"), name("broken")]);
+        record.proven.listed = [
+            (name("kept"), release("3")),
+            (name("broken"), release("1")),
+            (name("gone"), release("1")),
+        ]
+        .into();
+        record.attempts.fail(
+            &name("broken"),
+            grant,
+            Failure::new(Code::PREFLIGHT_FAILED, "no"),
+        );
+        let conf_plugins = ["bundled", "by-hand", "gone"].map(str::to_owned);
+
+        // A removed plugin stays while Kong's configuration uses it.
+        let mut record_in_use = record.clone();
+        record_in_use.attempts.retry_later(
+            &name("gone"),
+            grant,
+            Failure::new(Code::IN_USE_NOT_ENABLED, "used"),
+            Default::default(),
+        );
+        assert_eq!(
+            plan(&spec, &record_in_use, &conf_plugins)
+                .wanted
+                .listed
+                .get(&name("gone")),
+            Some(&release("1"))
+        );
+
+        // Otherwise it goes. The failed upgrade and the user's own plugin each get a note.
+        let plan = plan(&spec, &record, &conf_plugins);
+        let listed: Vec<_> = plan
+            .wanted
+            .listed
+            .iter()
+            .map(|(plugin, release)| (plugin.as_str(), release.version.as_str()))
+            .collect();
+        assert_eq!(listed, [("broken", "1"), ("kept", "3"), ("new", "1.0.0")]);
+        assert_eq!(plan.wanted.unlisted, [name("gone")].into());
+        assert_eq!(plan.notes.len(), 2);
+
+        // A container takes over the user's plugin, and drops the one that the spec lacks.
+        let listed = for_container(&spec, &record).wanted.listed;
+        assert_eq!(
+            listed.keys().map(PluginName::as_str).collect::<Vec<_>>(),
+            ["broken", "by-hand", "new"]
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Finds the *companions* of a plugin: those that have to change together with it.
+//!
+//! Plugins may bring the same Lua module, but Kong can load only one version of it. So if a new
+//! release changes such a module, the other plugins that bring it must change in the same reload.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{NodeSpec, Placement, PluginSpec, ReleaseRef};
+
+use super::NodeObservation;
+use crate::wanted::WantedPlugins;
+
+/// Pairs of stored releases that bring one module with different content, in both orders.
+pub type Conflicts = BTreeSet<[(PluginName, Placement); 2]>;
+
+/// Which release a companion may change to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    /// The enabled release.
+    Enabled,
+    /// For a preflight: also a staged release.
+    Staged,
+}
+
+/// Changes the companions of `plugin` in `wanted`, and their companions in turn.
+///
+/// Returns their names including `plugin`, or `None` while the files of one are not on the node. A
+/// conflict that no other release resolves stays, and fails when the files are linked.
+pub(super) fn add(
+    wanted: &mut WantedPlugins,
+    plugin: &PluginName,
+    choice: Choice,
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) -> Option<BTreeSet<PluginName>> {
+    let mut changed = BTreeSet::from([plugin.clone()]);
+    let mut unchecked = vec![plugin.clone()];
+    while let Some(current) = unchecked.pop() {
+        let Some(placement) = wanted.listed.get(&current).map(ReleaseRef::placement) else {
+            continue;
+        };
+        for (other, present) in wanted.listed.clone() {
+            let pair = [
+                (current.clone(), placement.clone()),
+                (other.clone(), present.placement()),
+            ];
+            if changed.contains(&other) || !observed.conflicts.contains(&pair) {
+                continue;
+            }
+            let Some(other_spec) = spec.plugins.get(&other) else {
+                continue;
+            };
+
+            let next_release = match find_change(other_spec, &present, choice) {
+                Some(Change::To(release)) => Some(release),
+                Some(Change::Disable) => None,
+                None => continue,
+            };
+            if next_release.is_some_and(|next_release| !observed.has_stored(&other, next_release)) {
+                return None;
+            }
+
+            wanted.change(&other, next_release);
+            changed.insert(other.clone());
+            unchecked.push(other);
+        }
+    }
+    Some(changed)
+}
+
+enum Change<'a> {
+    To(&'a ReleaseRef),
+    Disable,
+}
+
+/// Finds how the spec lets a companion get away from its `present` release.
+fn find_change<'a>(
+    spec: &'a PluginSpec,
+    present: &ReleaseRef,
+    choice: Choice,
+) -> Option<Change<'a>> {
+    let Some(enabled) = &spec.enabled else {
+        return Some(Change::Disable);
+    };
+    if !enabled.is_same_as(present) {
+        return Some(Change::To(enabled));
+    }
+    match choice {
+        Choice::Enabled => None,
+        Choice::Staged => spec
+            .staged
+            .iter()
+            .find(|release| !release.is_same_as(present))
+            .map(Change::To),
+    }
+}

@@ -1,0 +1,96 @@
+//! Merges the preflights of several plugins into one. A scratch Kong takes as long to test ten
+//! plugins as to test one.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Grant, KongState};
+
+use super::NodeObservation;
+use crate::action::Action;
+use crate::attempts::Attempts;
+use crate::gateway::Preflight;
+use crate::wanted::WantedPlugins;
+
+/// A preflight before merging.
+struct SinglePreflight {
+    plugins: BTreeMap<PluginName, Grant>,
+    wanted: WantedPlugins,
+}
+
+/// Merges the preflights among `actions` that are equally thorough. Those of plugins that must go
+/// alone come first.
+///
+/// Nothing is merged while Kong is down: then other plugins may be broken too, and each has to be
+/// judged by itself.
+pub(super) fn merge(
+    actions: Vec<Action>,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+) -> Vec<Action> {
+    if observed.kong.facts.state != KongState::Running {
+        return actions;
+    }
+
+    let mut merged_actions = Vec::new();
+    let mut groups: BTreeMap<Preflight, Vec<SinglePreflight>> = BTreeMap::new();
+    for action in actions {
+        match action {
+            Action::Preflight {
+                plugins,
+                wanted,
+                how,
+            } if may_share(&plugins, attempts) => {
+                groups
+                    .entry(how)
+                    .or_default()
+                    .push(SinglePreflight { plugins, wanted });
+            }
+            action => merged_actions.push(action),
+        }
+    }
+
+    for (how, group) in groups {
+        let wanted = merge_lists(&group, &observed.proven);
+        let plugins = group
+            .into_iter()
+            .flat_map(|preflight| preflight.plugins)
+            .collect();
+        merged_actions.push(Action::Preflight {
+            plugins,
+            wanted,
+            how,
+        });
+    }
+    merged_actions
+}
+
+/// False for a plugin whose shared preflight or reload has failed before.
+fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool {
+    plugins
+        .iter()
+        .all(|(plugin, grant)| !attempts.must_go_alone(plugin, *grant))
+}
+
+/// Applies the changes of all preflights in `group` to the `proven` list.
+fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugins {
+    let mut merged = proven.clone();
+    merged.link_dir = None;
+
+    // A preflight may also change other plugins that share a module with its own.
+    for SinglePreflight { wanted, .. } in group {
+        for plugin in wanted.listed.keys().chain(&wanted.unlisted) {
+            let release = wanted.listed.get(plugin);
+            if release != proven.listed.get(plugin) {
+                merged.change(plugin, release);
+            }
+        }
+    }
+    // This comes last, so that a plugin's own preflight decides its release.
+    for SinglePreflight { plugins, wanted } in group {
+        for plugin in plugins.keys() {
+            merged.change(plugin, wanted.listed.get(plugin));
+        }
+    }
+    merged
+}

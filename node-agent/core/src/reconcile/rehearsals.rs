@@ -1,0 +1,137 @@
+//! Decides which plugins a preflight rehearses, and when a rehearsal has to give way.
+//!
+//! The agent does one thing at a time, and a rehearsal takes seconds. So the *way back* of any
+//! plugin (a rollback, an undo or a downgrade) cancels it, and it runs again afterwards.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::method::Method;
+use kctl_shared::name::PluginName;
+use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
+use kctl_shared::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+
+use super::NodeObservation;
+use super::planner::PluginPlanner;
+use crate::action::Action;
+use crate::wanted::WantedPlugins;
+
+/// The rehearsals of one preflight.
+#[derive(Debug, Default)]
+pub struct Rehearsals {
+    /// Those that can run.
+    pub tasks: BTreeMap<PluginName, RehearsalTask>,
+    /// The results so far. At first, they say why the others cannot run.
+    pub reports: BTreeMap<PluginName, RehearsalReport>,
+}
+
+/// Selects the rehearsals for the preflight of `wanted`, which changes `plugins`.
+pub fn select(
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) -> Rehearsals {
+    let mut rehearsals = Rehearsals::default();
+    for (plugin, task) in &spec.rehearsals {
+        let Some(release) = spec
+            .plugins
+            .get(plugin)
+            .and_then(|spec| spec.preflight.as_ref())
+        else {
+            continue;
+        };
+        if !plugins.contains_key(plugin) || wanted.listed.get(plugin) != Some(release) {
+            continue;
+        }
+        if let Some(reason) = find_obstacle(plugin, release, observed) {
+            let report = RehearsalReport::not_rehearsed(0, reason);
+            rehearsals.reports.insert(plugin.clone(), report);
+        } else {
+            rehearsals.tasks.insert(plugin.clone(), task.clone());
+        }
+    }
+    rehearsals
+}
+
+/// Why the node cannot compare `release` with the one that it runs.
+fn find_obstacle(
+    plugin: &PluginName,
+    release: &ReleaseRef,
+    observed: &NodeObservation,
+) -> Option<&'static str> {
+    if observed.kong.facts.state == KongState::Down {
+        return Some("Kong does not run on the node");
+    }
+    let former = observed.proven.listed.get(plugin)?;
+    // With the method `path`, the agent has no copy of its own.
+    let is_overwritten =
+        matches!(former.method, Method::Path { .. }) && former.method == release.method;
+    let is_damaged = observed
+        .damaged
+        .get(plugin)
+        .is_some_and(|placements| placements.contains(&former.placement()));
+    (is_overwritten || is_damaged).then_some("the files of the former release were overwritten")
+}
+
+/// Whether `newer` ends the `tasks` that began under `spec`.
+pub fn must_cancel(
+    tasks: &BTreeMap<PluginName, RehearsalTask>,
+    spec: &NodeSpec,
+    newer: &NodeSpec,
+) -> bool {
+    let has_new_grant = |plugin: &PluginName| {
+        let grant_in = |spec: &NodeSpec| Some(spec.plugins.get(plugin)?.grant);
+        grant_in(spec) != grant_in(newer)
+    };
+    let is_withdrawn = tasks
+        .keys()
+        .any(|plugin| has_new_grant(plugin) || !newer.rehearsals.contains_key(plugin));
+    let begins_way_back = newer
+        .purposes
+        .iter()
+        .any(|(plugin, purpose)| purpose.goes_back() && has_new_grant(plugin));
+    is_withdrawn || begins_way_back || adds_test(spec, newer)
+}
+
+/// Whether `newer` asks for another rehearsal or preflight. The plugins of a batch reach the node
+/// one after another, but have to be rehearsed together.
+fn adds_test(spec: &NodeSpec, newer: &NodeSpec) -> bool {
+    let adds_rehearsal = newer
+        .rehearsals
+        .keys()
+        .any(|plugin| !spec.rehearsals.contains_key(plugin));
+    let adds_preflight = newer.plugins.iter().any(|(name, plugin)| {
+        let had_none = spec
+            .plugins
+            .get(name)
+            .is_none_or(|former| former.preflight.is_none());
+        had_none && plugin.preflight.is_some()
+    });
+    adds_rehearsal || adds_preflight
+}
+
+/// Drops the preflights with a rehearsal from `actions`, while work for a way back is due.
+pub(super) fn postpone_for_way_back(
+    actions: &mut Vec<Action>,
+    awaiting_reload: &[&PluginPlanner<'_>],
+    spec: &NodeSpec,
+) {
+    // A fetch comes before every preflight anyway.
+    let is_way_back_due = actions
+        .iter()
+        .flat_map(plugins_under_test)
+        .chain(awaiting_reload.iter().map(|planner| planner.plugin))
+        .any(|plugin| spec.purpose(plugin).goes_back());
+    if is_way_back_due {
+        actions.retain(|action| {
+            !plugins_under_test(action).any(|plugin| spec.rehearsals.contains_key(plugin))
+        });
+    }
+}
+
+fn plugins_under_test(action: &Action) -> impl Iterator<Item = &PluginName> {
+    match action {
+        Action::Preflight { plugins, .. } => plugins.keys(),
+        _ => Default::default(),
+    }
+}

@@ -1,0 +1,117 @@
+//! Builds the traffic report from what the [`Recorder`] has counted, and decides when the leader
+//! gets a new one.
+//!
+//! Counts change with every request, so they are reported at intervals. Any other change, such as
+//! a new kind of error or a failed test request, is reported at once.
+
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::SLICE_MS;
+use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS};
+
+use super::Recorder;
+use crate::gateway::Pace;
+
+/// The time between two reports while no operation needs them.
+const SLOW_REPORT_INTERVAL_MS: u64 = 6 * SLICE_MS;
+
+impl Recorder {
+    /// The report that the leader has; `None` before the first one.
+    pub fn report(&self) -> Option<TrafficReport> {
+        let (_, report) = self.last_report.as_ref()?;
+        Some(TrafficReport {
+            routes: Some(self.routes.report().clone()),
+            ..report.clone()
+        })
+    }
+
+    /// Replaces the report if a new one is due. Returns whether it did.
+    pub fn update_report(&mut self, now: Timestamp) -> bool {
+        self.errors.expire(now);
+        self.logged.expire(now);
+        self.logged.retain(|line| line.ongoing.is_some());
+
+        self.is_report_urgent |= self.routes.has_news();
+        let report = self.build_report(now);
+        let is_due = self.is_report_due(&report, now);
+        if is_due {
+            if self.is_report_urgent || !self.routes.is_paused(now) {
+                self.routes.update_report(now);
+            }
+            self.last_report = Some((now, report));
+            self.is_report_urgent = false;
+        }
+        is_due
+    }
+
+    fn build_report(&self, now: Timestamp) -> TrafficReport {
+        let busy = self.activity.is_busy(now);
+        // Errors that plugins have logged themselves are reported without their text.
+        let logged = self.logged.list().into_iter().map(|line| LuaError {
+            words: String::new(),
+            ..line
+        });
+        let watches = self
+            .watches
+            .iter()
+            .map(|(plugin, active)| (plugin.clone(), active.report(busy, now)));
+        TrafficReport {
+            busy,
+            interrupts: self.drains_for_changes || self.restarts_for_changes,
+            errors: self.errors.list(),
+            logged: logged.collect(),
+            watches: watches.collect(),
+            ..self.draft.clone()
+        }
+    }
+
+    /// Whether the leader needs `report` now. If only counts have changed, it waits for the
+    /// interval.
+    fn is_report_due(&self, report: &TrafficReport, now: Timestamp) -> bool {
+        let Some((reported_at, last)) = &self.last_report else {
+            return true;
+        };
+        let interval_ms = match self.pace(now) {
+            // Most of this report would repeat the routes of the last one.
+            Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
+            Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
+            Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
+        };
+        let has_interval_passed = now.0.abs_diff(reported_at.0) >= interval_ms;
+        let has_new_counts = self.is_active(now)
+            || self.routes.is_awaited(now)
+            || last.errors != report.errors
+            || last.watches != report.watches;
+        self.is_report_urgent
+            || (has_new_counts && has_interval_passed)
+            || without_counts(last) != without_counts(report)
+    }
+}
+
+/// The part of a report whose changes the leader needs at once.
+fn without_counts(report: &TrafficReport) -> TrafficReport {
+    let mut report = TrafficReport {
+        timeline: Default::default(),
+        logged: Vec::new(),
+        ..report.clone()
+    };
+
+    // Of a watch's counts, keep only whether it has seen enough requests and time.
+    for watch in report.watches.values_mut() {
+        watch.requests = watch
+            .requests
+            .map(|count| u64::from(count >= WATCH_REQUESTS));
+        watch.watched_ms = watch.watched_ms.map(|ms| ms / WATCH_MS);
+    }
+
+    // Of an error, drop what changes each time it repeats: its message, count and latest time.
+    let watched_errors = report
+        .watches
+        .values_mut()
+        .flat_map(|watch| &mut watch.errors);
+    for error in watched_errors.chain(&mut report.errors) {
+        error.words.clear();
+        error.count = 0;
+        error.ongoing = error.ongoing.map(|(first, _)| (first, first));
+    }
+    report
+}

@@ -1,0 +1,234 @@
+//! Allows only one agent for one Kong, with a lock on the directories that it changes.
+//!
+//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]).
+//!
+//! kctl before 0.4 locks the directory itself instead, so the agent takes that older lock too. But
+//! every user who can read a directory can lock it, and could keep the agent from starting. So the
+//! agent ignores the older lock unless its holder may also write to the directory.
+//!
+//! A [`Place`] is a name in an open directory, which links of other users cannot redirect.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use crate::guarded::{Place, is_same_file};
+use crate::rights::Rights;
+
+/// How long to wait for a lock. A child that a killed agent has just forked keeps the lock until it
+/// calls `exec`.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The name of the file that is locked.
+pub const LOCK_FILE: &str = ".kctl-lock";
+
+/// A lock that is held until dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct DirectoryLock {
+    _held: Vec<LockFile>,
+}
+
+impl DirectoryLock {
+    /// Locks the directories. Skips those that do not exist, because no agent can work there yet.
+    ///
+    /// # Errors
+    /// `AGENT_RUNNING`.
+    pub fn acquire(directories: &[&Path]) -> Result<Self, Fault> {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut held = Vec::new();
+        for directory in directories {
+            match LockFile::take(directory, || Instant::now() < deadline) {
+                Ok(lock) => held.push(lock),
+                Err(TryLockError::Error(error)) => {
+                    tracing::debug!(%error, "cannot lock {}", directory.display())
+                }
+                Err(TryLockError::WouldBlock) => {
+                    return Err(Fault::new(
+                        Code::AGENT_RUNNING,
+                        format!("another agent uses {}", directory.display()),
+                    )
+                    .hint(
+                        "stop the other agent, or give each agent its own Kong and its own \
+                         directories",
+                    ));
+                }
+            }
+        }
+        Ok(Self { _held: held })
+    }
+}
+
+/// The lock of one directory. Only root and the directory's owner can open its file. Dropping it
+/// deletes the file.
+#[derive(Debug)]
+pub struct LockFile {
+    /// `None` if this process cannot create the file, as on a full disk.
+    file: Option<(Place, File)>,
+    /// The open directory, which carries the lock that kctl before 0.4 respects.
+    directory: File,
+}
+
+impl LockFile {
+    /// Takes the lock. If it is held, retries as long as `keep_waiting` returns true.
+    ///
+    /// # Errors
+    /// `WouldBlock`, or why the directory cannot be opened.
+    pub fn take(directory: &Path, keep_waiting: impl Fn() -> bool) -> Result<Self, TryLockError> {
+        loop {
+            match Self::try_take(directory) {
+                Err(TryLockError::WouldBlock) if keep_waiting() => {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Takes the lock without waiting.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
+        let place = Place::inside(directory)
+            .map_err(TryLockError::Error)?
+            .sibling(LOCK_FILE);
+        let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
+        let has_legacy_lock = try_lock(&directory);
+        if !has_legacy_lock && is_locked_by_writer(&directory) {
+            return Err(TryLockError::WouldBlock);
+        }
+        let Ok(file) = open_or_create(&place, &directory) else {
+            return Ok(Self {
+                file: None,
+                directory,
+            });
+        };
+        // The previous holder may have deleted the file since it was opened.
+        if !try_lock(&file) || !is_at(&file, &place) {
+            return Err(TryLockError::WouldBlock);
+        }
+        Ok(Self {
+            file: Some((place, file)),
+            directory,
+        })
+    }
+
+    /// Lets child processes inherit the lock, so that it lasts while they outlive this process.
+    ///
+    /// # Errors
+    /// Those of `fcntl`.
+    pub fn pass_to_children(&self) -> io::Result<()> {
+        let file = self.file.as_ref().map_or(&self.directory, |(_, file)| file);
+        Ok(rustix::io::fcntl_setfd(file, rustix::io::FdFlags::empty())?)
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        if let Some((place, file)) = &self.file
+            && is_at(file, place)
+        {
+            // If this fails, the next holder reuses the file.
+            let _best_effort = place.remove();
+        }
+    }
+}
+
+/// Tries to lock `file`. Returns false only if the lock is held elsewhere.
+fn try_lock(file: &File) -> bool {
+    !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// Whether the open `file` is still the one at `place`.
+fn is_at(file: &File, place: &Place) -> bool {
+    file.metadata().is_ok_and(|file| {
+        place
+            .metadata()
+            .is_ok_and(|current| is_same_file(&file, &current))
+    })
+}
+
+fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
+    place.check_writable()?;
+    // The holder may delete the file between the two calls, so repeat until one succeeds.
+    loop {
+        match place.create() {
+            Ok(file) => {
+                // Let the directory's owner open the file too. Only root may change the owner.
+                let _best_effort = fchown(&file, Some(directory.metadata()?.uid()), None);
+                return Ok(file);
+            }
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Err(_) => {}
+        }
+        match place.open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => return opened,
+        }
+    }
+}
+
+/// Whether a user who may change the directory has locked the directory itself.
+fn is_locked_by_writer(directory: &File) -> bool {
+    let Ok(directory) = directory.metadata() else {
+        return false;
+    };
+    let locks = procfs::locks()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|lock| lock.inode == directory.ino());
+    locks
+        .filter_map(|lock| Rights::of_process(lock.pid?))
+        .any(|holder| holder.may_change(&directory))
+}
+
+/// Locks `file`. Returns false if another process keeps the lock for [`LOCK_TIMEOUT`].
+pub fn lock_with_timeout(file: &File) -> bool {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while !try_lock(file) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_accept_only_one_agent() {
+        let dir = tempfile::tempdir().unwrap();
+        let one = dir.path().join("a");
+        let other = dir.path().join("b");
+        std::fs::create_dir(&one).unwrap();
+        let first = DirectoryLock::acquire(&[&one, &other]).unwrap();
+        assert_eq!(
+            DirectoryLock::acquire(&[&other, &one]).unwrap_err().code,
+            Code::AGENT_RUNNING
+        );
+        drop(first);
+        let _second = DirectoryLock::acquire(&[&one]).unwrap();
+    }
+
+    #[test]
+    fn a_lock_that_is_released_a_moment_later_is_taken() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = DirectoryLock::acquire(&[dir.path()]).unwrap();
+        std::thread::scope(|threads| {
+            threads.spawn(|| {
+                std::thread::sleep(POLL_INTERVAL * 3);
+                drop(first);
+            });
+            let _second = DirectoryLock::acquire(&[dir.path()]).unwrap();
+        });
+    }
+}

@@ -1,0 +1,57 @@
+//! Runs a command in a process group of its own, so that an abandoned command leaves no process
+//! behind.
+
+use std::io;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal};
+use tokio::process::{Child, Command};
+
+/// The `PATH` for a command, if the agent has none to pass on.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Against one process of normal priority, a process that is this much nicer gets a quarter of a
+/// core.
+const NICENESS: i32 = 5;
+
+/// Kills the whole group when it is dropped.
+#[derive(Debug)]
+pub struct ProcessGroup(Option<Pid>);
+
+impl ProcessGroup {
+    /// Starts the command without input, and with pipes for its output.
+    pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let child = command.process_group(0).kill_on_drop(true).spawn()?;
+        let group = child
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        Ok((child, Self(group)))
+    }
+
+    /// Lowers the group's priority without starving it.
+    pub fn lower_priority(&self) {
+        let agent_niceness = rustix::process::getpriority_process(None).unwrap_or(0);
+        if let Some(group) = self.0 {
+            // If this fails, the command runs at the agent's priority.
+            let _ = rustix::process::setpriority_pgrp(Some(group), agent_niceness + NICENESS);
+        }
+    }
+
+    /// Gives up the group without killing it, so that processes which the command started go on.
+    pub fn detach(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            // An error means that the group is already empty.
+            let _ = rustix::process::kill_process_group(group, Signal::KILL);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Credentials for Kong's APIs. Their files are read for each request, because they may be replaced
+//! at any time.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::path::PathBuf;
+
+use kctl_host::guarded;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use reqwest::header::HeaderValue;
+use reqwest::{Method, StatusCode};
+
+use super::AdminApi;
+use super::listen::ClientCertificate;
+
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// File with the token that Kong Enterprise requires when it uses roles (RBAC).
+    pub token_file: Option<PathBuf>,
+    pub certificate: Option<ClientCertificate>,
+}
+
+impl Credentials {
+    pub fn new(
+        token_file: Option<PathBuf>,
+        cert_file: Option<PathBuf>,
+        key_file: Option<PathBuf>,
+    ) -> Self {
+        let certificate = cert_file
+            .zip(key_file)
+            .map(|(cert_file, key_file)| ClientCertificate {
+                cert_file,
+                key_file,
+            });
+        Self {
+            token_file,
+            certificate,
+        }
+    }
+
+    pub(super) fn token(&self) -> Result<Option<HeaderValue>, Failure> {
+        let Some(path) = &self.token_file else {
+            return Ok(None);
+        };
+        let unusable = |why: &dyn std::fmt::Display| {
+            Failure::new(
+                Code::ADMIN_TOKEN_UNREADABLE,
+                format!("{}: {why}", path.display()),
+            )
+        };
+
+        let text = guarded::read_to_string(path).map_err(|e| unusable(&e))?;
+        let mut value =
+            HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+
+    /// Recognizes the page with which nginx at `url` rejects a client. It completes the handshake
+    /// and answers 400, as Kong does to an invalid entity.
+    pub(super) fn find_certificate_rejection(
+        &self,
+        url: &str,
+        status: StatusCode,
+        body: &[u8],
+    ) -> Option<Failure> {
+        let is_page = status == StatusCode::BAD_REQUEST && body.starts_with(b"<html>");
+        if !is_page || !String::from_utf8_lossy(body).contains("SSL certificate") {
+            return None;
+        }
+
+        let message = match &self.certificate {
+            Some(certificate) => format!(
+                "{url} rejects the client certificate {}",
+                certificate.cert_file.display()
+            ),
+            None => format!(
+                "{url} requires a client certificate; \
+                 the agent takes it from kong.admin_cert_file and kong.admin_key_file"
+            ),
+        };
+        Some(Failure::new(Code::ADMIN_API_REFUSED, message))
+    }
+}
+
+impl AdminApi {
+    /// Checks that kctl and an API with TLS accept each other's certificates. Other failures do not
+    /// count.
+    ///
+    /// # Errors
+    /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.
+    pub async fn check_certificates(&self) -> Result<(), Failure> {
+        const CODES: [Code; 3] = [
+            Code::ADMIN_API_UNTRUSTED,
+            Code::ADMIN_API_REFUSED,
+            Code::CERTIFICATE_INVALID,
+        ];
+        if !self.endpoint.is_encrypted() {
+            return Ok(());
+        }
+
+        // nginx answers this path itself, without Lua or the database.
+        match self.request(Method::GET, "/robots.txt").await {
+            Err(failure) if CODES.contains(&failure.code) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! Decides which settings of the node a scratch Kong gets. That is a second Kong which tests a
+//! change, and must not disturb the running one (invariant I20 in ARCHITECTURE.md).
+//!
+//! It inherits only what is listed here: settings that affect how plugins load, and that start no
+//! program, open no port, write no file and contact no peer. Name servers and vaults are the
+//! exception, because Kong only reads from them. Every other setting has Kong's default, or a value
+//! of the scratch Kong's own.
+//!
+//! Each list below is a string of words with spaces between them.
+#![deny(clippy::disallowed_methods)]
+
+use std::path::Path;
+
+use kctl_conf_editor::kong_conf::KongConf;
+
+use crate::environment::{Environment, variable};
+use crate::process::plugin_servers::{self, PluginServer};
+
+/// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from
+/// them.
+const INHERITED_KEYS: &str = "\
+    plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size \
+    openresty_path license_data license_path dns_resolver dns_hostsfile resolver_address \
+    resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module cluster_cert \
+    cluster_cert_key cluster_ca_cert client_ssl client_max_body_size client_body_buffer_size \
+    port_maps host_ports trusted_ips error_default_type allow_debug_header via_header_comply_rfc \
+    kic fips mem_cache_size consumers_mem_cache_size lru_cache_size lmdb_map_size \
+    db_resurrect_ttl legacy_worker_events dedicated_config_processing privileged_agent \
+    tracing_instrumentations tracing_sampling_rate opentelemetry_tracing \
+    opentelemetry_tracing_sampling_rate tls_certificate_verify schema_alias_conflict_mode \
+    enforce_route_path_pattern";
+
+/// Prefixes of inherited keys. A later Kong may add a key such as `lua_debugger_listen`, so keys
+/// for which [`names_external_resource`] holds are still left out.
+const INHERITED_PREFIXES: &str = "\
+    lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers \
+    real_ip_ error_template_ upstream_keepalive db_cache_ db_update_ worker_ router_ route_ \
+    request_debug wasm pdk_";
+
+/// Prefixes of keys that are always inherited. [`crate::scratch::isolation`] takes care of the directives
+/// for nginx.
+const ALWAYS_INHERITED_PREFIXES: &str = "nginx_ vault_";
+
+/// Prefixes of the database's keys. Only a Kong that cannot start without a database inherits them.
+const DATABASE_PREFIXES: &str = "database pg_ cassandra_";
+
+/// Words in a key that stand for a command, a socket, a listener, a file or a peer.
+const EXTERNAL_RESOURCE_WORDS: &str = "\
+    cmd command exe exec socket sock listen log path dir file pid dump \
+    host port address endpoint server servers url uri storage";
+
+/// First words of the other settings of Kong and Kong Enterprise. A `KONG_*` variable with another
+/// first word is a plugin's.
+const OTHER_SETTING_WORDS: &str = "\
+    prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin \
+    status debug cluster incremental legacy pluginserver go portal vitals smtp keyring audit \
+    tracing generate analytics konnect event enforce rbac custom identity ai";
+
+/// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets
+/// of one start, and the paths that a scratch Kong has from the agent and from its kong.conf.
+const PROCESS_VARIABLES: &str =
+    "NOTIFY_SOCKET LISTEN_FD LISTEN_PID WATCHDOG_ KONG_PROCESS_SECRETS KCTL_ LUA_PATH LUA_CPATH";
+
+/// Where a scratch Kong keeps its entities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Datastore {
+    /// It has no database.
+    DbLess,
+    /// It reads the node's database.
+    NodeDatabase,
+}
+
+impl Datastore {
+    /// Whether a scratch Kong with this datastore inherits the setting `key`.
+    fn inherits(self, key: &str) -> bool {
+        is_inherited(key) || (self == Self::NodeDatabase && has_prefix_in(key, DATABASE_PREFIXES))
+    }
+}
+
+/// The kong.conf and the whole environment of a scratch Kong.
+#[derive(Clone, Debug)]
+pub struct ScratchConfig {
+    pub conf: Vec<u8>,
+    pub environment: Environment,
+}
+
+impl ScratchConfig {
+    /// Selects the lines of the node's kong.conf and the variables that a scratch Kong may have.
+    pub fn from_node(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
+        let conf = conf.filter_lines(|key| datastore.inherits(key));
+        let settings_text = searchable_settings(&conf, environment, datastore);
+
+        let mut environment = environment.clone();
+        environment.retain(|name, _| match key_of(name) {
+            // Not a `KONG_*` variable.
+            None => true,
+            Some(key) if datastore.inherits(&key) => true,
+            Some(key) if is_kong_setting(&key) => false,
+            // This is a plugin's variable, or a setting that kctl does not know. If its name
+            // suggests a host, file or the like, keep it only if an inherited setting refers to it,
+            // as nginx's `env` directive and `{vault://env/…}` do.
+            Some(key) => !names_external_resource(&key) || settings_text.contains(name),
+        });
+        Self { conf, environment }
+    }
+
+    pub fn set(&mut self, key: &str, value: impl Into<String>) {
+        self.environment.insert(variable(key), value.into());
+    }
+
+    /// Lets Kong learn the plugins of `servers` without starting a server. Kong learns them from
+    /// each server's *query* command, which runs in `directory`.
+    ///
+    /// The servers get no start command. Kong would then run the program that has the server's
+    /// name, and it rejects an empty command. So they also get names that no program has.
+    pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
+        let directory = directory.to_str().filter(|path| *path != "/");
+        let cd_command = directory
+            .and_then(|path| shlex::try_quote(path).ok())
+            .map(|path| format!("cd {path}; "));
+
+        let mut names = Vec::new();
+        for query in servers.iter().filter_map(|server| server.query.as_deref()) {
+            let name = format!("kctl_query_{}", names.len());
+            self.set(
+                &plugin_servers::key(&name, "query_cmd"),
+                cd_command.clone().unwrap_or_default() + query,
+            );
+            names.push(name);
+        }
+        if !names.is_empty() {
+            self.set("pluginserver_names", names.join(","));
+        }
+    }
+
+    /// Makes Kong use only `servers`, which were started for it. They get names that no program has.
+    pub fn replace_servers(&mut self, servers: &[PluginServer]) {
+        self.environment
+            .retain(|name, _| !name.starts_with("KONG_PLUGINSERVER_"));
+        let mut names = Vec::new();
+        for server in servers {
+            let name = format!("kctl_scratch_{}", names.len());
+            let key = |part| plugin_servers::key(&name, part);
+            self.set(&key("socket"), server.socket.to_string_lossy());
+            if let Some(query) = &server.query {
+                self.set(&key("query_cmd"), query);
+            }
+            if let Some(start) = &server.start {
+                self.set(&key("start_cmd"), start);
+            }
+            names.push(name);
+        }
+        if !names.is_empty() {
+            self.set("pluginserver_names", names.join(","));
+        }
+    }
+}
+
+/// The inherited settings as one text in upper case, in which to search for names of variables.
+fn searchable_settings(conf: &[u8], environment: &Environment, datastore: Datastore) -> String {
+    let mut text = String::from_utf8_lossy(conf).into_owned();
+    for (name, value) in environment {
+        if key_of(name).is_some_and(|key| datastore.inherits(&key)) {
+            text.push('\n');
+            text.push_str(value);
+        }
+    }
+    text.to_uppercase().replace('-', "_")
+}
+
+/// The setting that a variable would override.
+pub fn key_of(variable: &str) -> Option<String> {
+    variable
+        .to_lowercase()
+        .strip_prefix("kong_")
+        .map(str::to_owned)
+}
+
+/// Whether a variable of the running Kong's environment is passed on for plugins to read. That
+/// includes the licence. Kong's other settings are not, because the agent takes those from the
+/// configuration that Kong has rendered.
+pub fn is_for_plugins(name: &str) -> bool {
+    let is_setting = key_of(name).is_some_and(|key| {
+        (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_")
+    });
+    !is_setting && !belongs_to_process(name)
+}
+
+/// Whether a variable is meant only for the running Kong's own processes, or for kctl.
+pub fn belongs_to_process(name: &str) -> bool {
+    // `NGINX` lists the sockets that a new master takes over.
+    matches!(name, "PATH" | "NGINX") || has_prefix_in(name, PROCESS_VARIABLES)
+}
+
+fn is_inherited(key: &str) -> bool {
+    INHERITED_KEYS
+        .split_whitespace()
+        .any(|listed| listed == key)
+        || has_prefix_in(key, ALWAYS_INHERITED_PREFIXES)
+        || (has_prefix_in(key, INHERITED_PREFIXES) && !names_external_resource(key))
+}
+
+/// Whether a key that is not inherited looks like a setting of Kong, and not like a plugin's.
+fn is_kong_setting(key: &str) -> bool {
+    let first = key.split('_').next().unwrap_or_default();
+    OTHER_SETTING_WORDS
+        .split_whitespace()
+        .any(|word| word == first)
+        || has_prefix_in(key, INHERITED_PREFIXES)
+}
+
+fn has_prefix_in(key: &str, prefixes: &str) -> bool {
+    prefixes
+        .split_whitespace()
+        .any(|prefix| key.starts_with(prefix))
+}
+
+/// Whether a setting's name ends like that of a command, a socket, a listener, a file or a peer.
+fn names_external_resource(key: &str) -> bool {
+    let last = key.rsplit('_').next().unwrap_or_default();
+    EXTERNAL_RESOURCE_WORDS
+        .split_whitespace()
+        .any(|word| word == last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Settings of Kong 2.8 to 3.9 and of Kong Enterprise that name a command, socket, listener,
+    /// file to write or peer, or that switch one on.
+    const WITHHELD: &str = "\
+        prefix role database node_id anonymous_reports declarative_config \
+        declarative_config_string lmdb_environment_path proxy_listen stream_listen admin_listen \
+        admin_gui_listen status_listen cluster_listen cluster_telemetry_listen debug_listen \
+        debug_listen_local portal portal_gui_listen portal_api_listen proxy_access_log \
+        proxy_error_log proxy_stream_access_log proxy_stream_error_log admin_access_log \
+        admin_error_log admin_gui_access_log admin_gui_error_log status_access_log \
+        status_error_log debug_access_log debug_error_log portal_gui_access_log \
+        portal_gui_error_log portal_api_access_log portal_api_error_log audit_log \
+        pluginserver_names pluginserver_go_socket pluginserver_go_start_cmd \
+        pluginserver_go_query_cmd go_pluginserver_exe go_plugins_dir pg_host pg_password \
+        pg_ro_host pg_oauth_token_endpoint cassandra_contact_points cluster_control_plane \
+        cluster_telemetry_endpoint cluster_use_proxy cluster_rpc cluster_incremental_sync \
+        incremental_sync cluster_fallback_config_export cluster_fallback_config_import \
+        cluster_fallback_config_storage proxy_server konnect_mode identity_service \
+        custom_plugin_streaming_enabled keyring_enabled keyring_blob_path keyring_vault_host \
+        smtp_host smtp_mock vitals vitals_strategy vitals_statsd_address vitals_tsdb_address \
+        tracing tracing_write_strategy tracing_write_endpoint event_hooks_enabled";
+    /// No Kong has these yet.
+    const UNKNOWN: &str =
+        "future_listen lua_debugger_listen worker_start_cmd router_socket wasm_log dns_cache_file";
+
+    /// Sets `keys` both in kong.conf and as variables, and returns those inherited from each.
+    fn inherit_keys(keys: &str, datastore: Datastore) -> (Vec<String>, Vec<String>) {
+        let text: String = keys
+            .split_whitespace()
+            .map(|key| format!("{key} = x\n"))
+            .collect();
+        let environment = keys
+            .split_whitespace()
+            .map(|key| (variable(key), "x".to_owned()))
+            .collect();
+        let scratch = ScratchConfig::from_node(
+            &KongConf::parse(text.as_bytes()).unwrap(),
+            &environment,
+            datastore,
+        );
+        let in_file = KongConf::parse(&scratch.conf)
+            .unwrap()
+            .to_map()
+            .into_keys()
+            .collect();
+        (
+            in_file,
+            scratch
+                .environment
+                .keys()
+                .filter_map(|name| key_of(name))
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn nothing_that_reaches_the_running_kong_or_its_peers_is_inherited() {
+        let (from_file, from_variables) =
+            inherit_keys(&format!("{WITHHELD} {UNKNOWN}"), Datastore::DbLess);
+        assert!(from_file.is_empty(), "{from_file:?}");
+        assert!(from_variables.is_empty(), "{from_variables:?}");
+    }
+
+    #[test]
+    fn settings_that_affect_loading_are_inherited() {
+        let keys = "license_data lua_package_path lua_ssl_trusted_certificate \
+            nginx_http_lua_shared_dict plugins untrusted_lua_sandbox_requires vault_hcv_host \
+            wasm";
+        let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
+        let (from_file, from_variables) = inherit_keys(keys, Datastore::DbLess);
+        assert_eq!(from_file, all);
+        assert_eq!(from_variables, all);
+    }
+
+    #[test]
+    fn a_kong_that_needs_the_database_inherits_its_settings() {
+        let (from_file, _) = inherit_keys("pg_host proxy_listen", Datastore::NodeDatabase);
+        assert_eq!(from_file, ["pg_host"]);
+    }
+
+    #[test]
+    fn inherited_lines_are_read_as_before() {
+        let text = b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\n\
+            role = data_plane\nheaders = a\\#b";
+        let scratch = ScratchConfig::from_node(
+            &KongConf::parse(text).unwrap(),
+            &Environment::new(),
+            Datastore::DbLess,
+        );
+        let mut expected = KongConf::parse(text).unwrap().to_map();
+        expected.remove("role");
+        assert_eq!(KongConf::parse(&scratch.conf).unwrap().to_map(), expected);
+    }
+
+    #[test]
+    fn variables_of_plugins_stay() {
+        let names = [
+            "HOME",
+            "KONG_MY_KEY",
+            "KONG_REDIS_HOST",
+            "KONG_SECRET_URL",
+            // These two are dropped: a host that no setting refers to, and a setting of Kong.
+            "KONG_OTHER_HOST",
+            "KONG_ROLE",
+        ];
+        let environment = names.map(|name| (name.to_owned(), "x".to_owned())).into();
+        let text = b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\n\
+            ssl_cert = {vault://env/kong-secret-url}\n";
+        let scratch = ScratchConfig::from_node(
+            &KongConf::parse(text).unwrap(),
+            &environment,
+            Datastore::DbLess,
+        );
+        assert!(scratch.environment.keys().eq(&names[..4]), "{scratch:?}");
+    }
+
+    #[test]
+    fn settings_and_process_variables_are_not_for_plugins() {
+        let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX \
+            KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET LUA_PATH PATH KCTL_TOKEN";
+        let kept: Vec<_> = names
+            .split_whitespace()
+            .filter(|name| is_for_plugins(name))
+            .collect();
+        assert_eq!(kept, ["REGION", "KONG_MY_KEY", "KONG_LICENSE_DATA"]);
+    }
+
+    #[test]
+    fn a_plugin_server_keeps_only_its_query() {
+        let server = |query: Option<&str>| PluginServer {
+            name: "go".into(),
+            socket: "/live.socket".into(),
+            start: Some("./go".into()),
+            query: query.map(str::to_owned),
+        };
+        let mut scratch = ScratchConfig {
+            conf: Vec::new(),
+            environment: Environment::new(),
+        };
+        scratch.add_query_only_servers(
+            &[server(None), server(Some("./go -dump"))],
+            Path::new("/my kong"),
+        );
+
+        let expected = [
+            (
+                "KONG_PLUGINSERVER_KCTL_QUERY_0_QUERY_CMD",
+                "cd '/my kong'; ./go -dump",
+            ),
+            ("KONG_PLUGINSERVER_NAMES", "kctl_query_0"),
+        ];
+        assert!(
+            scratch
+                .environment
+                .iter()
+                .map(|(name, value)| (&**name, &**value))
+                .eq(expected)
+        );
+    }
+}

@@ -1,0 +1,495 @@
+//! Reads `.kong_env`: the settings that Kong last rendered for a prefix from file, environment and
+//! command line.
+//!
+//! The file has kong.conf's format, in random order and without empty values. It describes what the
+//! *next* HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9
+//! calls it `kong.conf`. Older versions have none: there, the next reload loads the node's own
+//! file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style, servers};
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_host::guarded;
+use kctl_host::rights::Rights;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{ConfigHome, Failure, KongRole};
+use sha2::{Digest as _, Sha256};
+
+use super::file::ConfFile;
+use crate::admin_api::listen::{Listener, Server};
+use crate::environment::variable;
+use crate::logs::log_file;
+use crate::process::{self, supervised};
+
+/// A list to which Kong adds the certificate of its cluster at every load, even if the list already
+/// has it.
+const TRUSTED_CERTIFICATES: &str = "lua_ssl_trusted_certificate";
+
+/// Kong's default for `db_update_frequency` and `worker_state_update_frequency`, in seconds.
+const DEFAULT_UPDATE_FREQUENCY: f64 = 5.0;
+
+/// A safety margin on the time that a change takes to reach a read replica.
+const REPLICA_MARGIN_MS: u64 = 1000;
+/// For the rebuild of a worker's plugins, and for timers that fire late.
+pub const REBUILD_MARGIN_MS: u64 = 500;
+
+/// Whether kctl may change this setting. All others must stay the same over a reload.
+pub(super) fn is_managed_key(key: &str) -> bool {
+    ["plugins", "custom_plugins", "lua_package_path"].contains(&key) || servers::is_own_key(key)
+}
+
+/// The *prepared* configuration of a prefix.
+#[derive(Clone, Debug)]
+pub struct KongEnv {
+    pub(super) values: BTreeMap<String, String>,
+    /// The file, as the editor reads it.
+    pub conf: NodeConf,
+    /// The dialect of the Kong that rendered it.
+    pub dialect: Dialect,
+    pub modified: SystemTime,
+    /// User and group that own the file.
+    pub owner: (u32, u32),
+}
+
+impl KongEnv {
+    pub fn path(prefix: &Path, dialect: &Dialect) -> PathBuf {
+        prefix.join(dialect.prepared_file.unwrap_or(".kong_env"))
+    }
+
+    /// Reads the file in `prefix`.
+    ///
+    /// # Errors
+    /// `NOT_PREPARED` when no Kong was ever started with this prefix, or a `prepare` was killed in
+    /// the middle; `PREFIX_UNREADABLE`.
+    pub fn read(prefix: &Path, dialect: &Dialect) -> Result<Self, Failure> {
+        Self::from_file(&Self::path(prefix, dialect), dialect)
+    }
+
+    /// Reads the file at `path`, which may be a copy.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn from_file(path: &Path, dialect: &Dialect) -> Result<Self, Failure> {
+        let read_failure = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                let message = format!(
+                    "{} is missing or empty: no Kong was started with this prefix yet",
+                    path.display()
+                );
+                Failure::new(Code::NOT_PREPARED, message)
+            }
+            _ => Failure::new(
+                Code::PREFIX_UNREADABLE,
+                format!("{} cannot be read ({error})", path.display()),
+            ),
+        };
+        let metadata = fs::metadata(path).map_err(read_failure)?;
+
+        // Kong writes no comments after these values, whatever its rules for comments in kong.conf
+        // are.
+        let grammar = match dialect.grammar {
+            Grammar::Conf(style) => Grammar::Conf(Style {
+                comments: Comments::Unescaped,
+                ..style
+            }),
+            Grammar::Yml(key) => Grammar::Yml(key),
+        };
+        let conf = NodeConf::parse(&guarded::read(path).map_err(read_failure)?, grammar)?;
+        // A complete file always names its prefix.
+        if conf.get("prefix").is_none() {
+            return Err(read_failure(io::ErrorKind::NotFound.into()));
+        }
+
+        let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
+        let owner = (metadata.uid(), metadata.gid());
+        Ok(Self {
+            values: conf.to_map(),
+            conf,
+            dialect: dialect.clone(),
+            modified,
+            owner,
+        })
+    }
+
+    /// The settings in the node's own file for a Kong before 0.9, under the names of later
+    /// versions.
+    ///
+    /// # Errors
+    /// `PREFIX_DIFFERS` when the file names another directory.
+    pub fn from_legacy_conf(
+        file: &ConfFile,
+        prefix: &Path,
+        dialect: Dialect,
+    ) -> Result<Self, Failure> {
+        let conf = &file.conf;
+        let working_dir = conf
+            .get("nginx_working_dir")
+            .unwrap_or_else(|| "/usr/local/kong/".into());
+        if !process::is_same_path(Path::new(&working_dir), prefix) {
+            let message = format!(
+                "the file's nginx_working_dir is {working_dir}, but the configured prefix is {}; \
+                 make them equal",
+                prefix.display()
+            );
+            return Err(Failure::new(Code::PREFIX_DIFFERS, message));
+        }
+
+        let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
+            format!(
+                "0.0.0.0:{}",
+                conf.get("admin_api_port").unwrap_or_else(|| "8001".into())
+            )
+        });
+        let values = BTreeMap::from([
+            ("prefix".to_owned(), working_dir),
+            ("admin_listen".to_owned(), admin),
+            (
+                "database".to_owned(),
+                conf.get("database").unwrap_or_else(|| "cassandra".into()),
+            ),
+            (
+                "lua_package_path".to_owned(),
+                rendered_lua_path(prefix).unwrap_or_default(),
+            ),
+        ]);
+        let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
+        Ok(Self {
+            values,
+            conf: conf.clone(),
+            dialect,
+            modified: file.modified,
+            owner,
+        })
+    }
+
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.values.get(key).map(String::as_str)
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.values.keys().map(String::as_str)
+    }
+
+    /// A setting that is a number of seconds.
+    pub fn seconds(&self, key: &str, default: f64) -> f64 {
+        self.get(key)
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(default)
+    }
+
+    /// Names in `plugins`, as the next HUP reads them.
+    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
+        self.conf.plugins()
+    }
+
+    pub fn lua_path(&self) -> &str {
+        self.get("lua_package_path").unwrap_or(DEFAULT_LUA_PATH)
+    }
+
+    pub fn role(&self) -> KongRole {
+        self.get("role")
+            .map_or(KongRole::Traditional, KongRole::parse)
+    }
+
+    /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever
+    /// the settings say.
+    pub fn listener(&self, server: Server) -> Listener {
+        match (server, self.role()) {
+            (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => {
+                Listener::Off
+            }
+            _ => Listener::of(server, |key| self.get(key)),
+        }
+    }
+
+    /// Where this Kong keeps its entities, such as in a database or in a declarative file.
+    pub fn home(&self) -> ConfigHome {
+        ConfigHome::from_settings(|key| self.get(key))
+    }
+
+    pub fn database(&self) -> &str {
+        self.get("database").unwrap_or("postgres")
+    }
+
+    /// A hash that is equal for nodes that share a database; empty without one.
+    pub fn datastore_hash(&self) -> String {
+        if self.home() != ConfigHome::Database {
+            return String::new();
+        }
+        let defaults = [
+            ("pg_host", "127.0.0.1"),
+            ("pg_port", "5432"),
+            ("pg_database", "kong"),
+            ("pg_schema", ""),
+        ];
+        let parts = defaults.map(|(key, default)| self.get(key).unwrap_or(default));
+        hex::encode(Sha256::digest(parts.join("\n")))
+    }
+
+    /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share,
+    /// or of the one that signs theirs.
+    pub fn cluster_hash(&self) -> String {
+        if self.role() == KongRole::Traditional {
+            return String::new();
+        }
+        let key = if self.get("cluster_mtls") == Some("shared") {
+            "cluster_cert"
+        } else {
+            "cluster_ca_cert"
+        };
+        let Some(value) = self.get(key) else {
+            return String::new();
+        };
+        // Either a file or the certificate itself. Only its hash leaves this function.
+        let text = Rights::own()
+            .read(Path::new(value))
+            .unwrap_or_else(|_| value.into());
+        hex::encode(Sha256::digest(text.trim_ascii()))
+    }
+
+    /// Milliseconds for which a reloaded Kong may still see a deleted entity. It reads the database
+    /// again, so only a read replica that lags behind can show one.
+    pub fn propagation_ms(&self) -> u64 {
+        if self.get("pg_ro_host").is_none() {
+            return 0;
+        }
+        self.config_delay_ms() + REPLICA_MARGIN_MS
+    }
+
+    /// Milliseconds for which workers may still use an entity that has changed in the database.
+    /// They poll it, and then rebuild.
+    pub fn config_delay_ms(&self) -> u64 {
+        if self.home() != ConfigHome::Database {
+            return 0;
+        }
+        let seconds = self.poll_seconds()
+            + self.seconds("worker_state_update_frequency", DEFAULT_UPDATE_FREQUENCY);
+        (seconds * 1000.0).max(0.0) as u64
+    }
+
+    fn poll_seconds(&self) -> f64 {
+        self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
+            + self.seconds("db_update_propagation", 0.0)
+    }
+
+    /// Milliseconds until this Kong notices a write that another node made to the database.
+    pub fn poll_ms(&self) -> u64 {
+        if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
+            return 0;
+        }
+        (self.poll_seconds() * 1000.0) as u64
+    }
+
+    /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
+    /// a control plane, which serves no clients, and where the agent itself waits for the workers.
+    pub fn rebuild_ms(&self) -> u64 {
+        // The sleep of a worker that polls for events shows nothing.
+        let polls_for_events = self.dialect.version.major_minor() < (3, 0)
+            || matches!(self.get("legacy_worker_events"), Some("on" | "true"));
+        let is_awaited_by_agent = self.home() == ConfigHome::File && !polls_for_events;
+        if self.role() == KongRole::ControlPlane || is_awaited_by_agent {
+            return 0;
+        }
+        self.config_delay_ms()
+            .saturating_sub(self.poll_ms())
+            .saturating_add(REBUILD_MARGIN_MS)
+    }
+
+    /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in
+    /// a file.
+    pub fn plane_id(&self, prefix: &Path) -> String {
+        if self.role() != KongRole::DataPlane {
+            return String::new();
+        }
+        let id = match self.get("node_id") {
+            Some(id) => id.to_owned(),
+            None => guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default(),
+        };
+        id.trim().to_owned()
+    }
+
+    /// How long a change may take from the database of a control plane to its data planes.
+    /// `db_update_frequency` counts twice: a control plane polls the database at that interval, and
+    /// also pauses that long between two pushes.
+    pub fn push_time(&self) -> Duration {
+        let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
+            + self.seconds("db_update_propagation", 0.0);
+        Duration::from_secs_f64((seconds + 1.0).clamp(1.0, 3600.0))
+    }
+
+    /// Number of workers, when it is written as a number.
+    pub fn worker_processes(&self) -> Option<usize> {
+        self.get("nginx_main_worker_processes")
+            .or_else(|| self.get("nginx_worker_processes"))?
+            .parse()
+            .ok()
+    }
+
+    /// Log files of the main and the Admin API server that can be read back.
+    pub fn error_logs(&self, prefix: &Path) -> Vec<PathBuf> {
+        let configured = ["proxy_error_log", "admin_error_log"]
+            .map(|key| self.get(key).unwrap_or("logs/error.log"));
+        let mut paths: Vec<PathBuf> = Vec::new();
+        for value in configured {
+            // `path level`; `syslog:…` and `stderr` are not files.
+            let name = value.split_whitespace().next().unwrap_or_default();
+            let path = match name {
+                "stderr" => supervised::Stream::Error.copy_path(),
+                _ if name.is_empty() || name.starts_with("syslog:") => None,
+                _ => log_file::locate(prefix, name),
+            };
+            if let Some(path) = path.filter(|path| !paths.contains(path)) {
+                paths.push(path);
+            }
+        }
+        paths
+    }
+
+    /// Lists the keys whose values differ between this configuration, rendered into `prefix`, and
+    /// `other`, rendered into `others_prefix`. Ignores the keys that kctl may change, and paths
+    /// that differ only in the prefix.
+    pub fn differences(
+        &self,
+        prefix: &Path,
+        other: &Self,
+        others_prefix: &Path,
+    ) -> BTreeSet<String> {
+        let prefix = prefix.to_string_lossy();
+        let others_prefix = others_prefix.to_string_lossy();
+        let keys: BTreeSet<&str> = self.keys().chain(other.keys()).collect();
+
+        let mut differences = BTreeSet::new();
+        for key in keys {
+            let other_value = other
+                .get(key)
+                .map(|value| value.replace(&*others_prefix, &prefix));
+            let is_equal = match key {
+                TRUSTED_CERTIFICATES => {
+                    list_items(self.get(key)) == list_items(other_value.as_deref())
+                }
+                _ => self.get(key) == other_value.as_deref(),
+            };
+            if !is_equal && !is_managed_key(key) {
+                differences.insert(key.to_owned());
+            }
+        }
+        differences
+    }
+
+    /// A key whose value is kept in an environment variable; its text is not in the file.
+    pub fn secret_from_environment(&self) -> Option<&str> {
+        self.values
+            .iter()
+            .find(|(_, value)| value.contains("{vault://env/"))
+            .map(|(key, _)| key.as_str())
+    }
+
+    /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the
+    /// file's hash.
+    pub fn has_vault_references(&self) -> bool {
+        self.values
+            .values()
+            .any(|value| value.contains("{vault://"))
+    }
+
+    /// Whether the files that the settings name, such as certificates, are as Kong found them when
+    /// it prepared `prefix`.
+    pub fn has_same_files(&self, prefix: &Path) -> bool {
+        let prefix = self.get("prefix").map_or(prefix, Path::new);
+        self.values
+            .iter()
+            .filter(|(key, _)| may_name_input_file(key))
+            .flat_map(|(_, value)| value.split(','))
+            .map(|item| Path::new(item.trim()))
+            .filter(|path| path.is_absolute())
+            .all(|path| self.is_unchanged_since_prepare(path, prefix))
+    }
+
+    fn is_unchanged_since_prepare(&self, path: &Path, prefix: &Path) -> bool {
+        match fs::metadata(path) {
+            Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
+            // A missing file in the prefix is normal: Kong names files there that it never creates.
+            Err(_) => path.starts_with(prefix),
+        }
+    }
+
+    /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`.
+    /// A key that is missing here was set to an empty value.
+    pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
+        keys.iter()
+            .map(|key| (variable(key), self.user_value(key)))
+            .collect()
+    }
+
+    /// A value without the certificates that Kong itself added.
+    fn user_value(&self, key: &str) -> String {
+        let value = self.get(key).unwrap_or_default();
+        if key != TRUSTED_CERTIFICATES || self.role() != KongRole::DataPlane {
+            return value.to_owned();
+        }
+        let added = [self.get("cluster_cert"), self.get("cluster_ca_cert")];
+        let user_items = value
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !added.contains(&Some(item)));
+        user_items.collect::<Vec<_>>().join(",")
+    }
+}
+
+/// Whether a path in this setting may be one that `kong prepare` reads.
+fn may_name_input_file(key: &str) -> bool {
+    !["_log", "_logs", "kong_env", "lua_package_", "_cmd"]
+        .iter()
+        .any(|part| key.contains(part))
+}
+
+/// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool
+/// can set it back.
+pub fn changed_at(file: &fs::Metadata) -> SystemTime {
+    SystemTime::UNIX_EPOCH
+        + Duration::new(
+            file.ctime().unsigned_abs(),
+            file.ctime_nsec().try_into().unwrap_or(0),
+        )
+}
+
+fn list_items(list: Option<&str>) -> BTreeSet<&str> {
+    list.into_iter()
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .collect()
+}
+
+/// `lua_package_path` as nginx got it: `<conf value>;<LUA_PATH of the command>;;`.
+pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
+    let files = ["nginx-kong.conf", "nginx.conf"].map(|name| prefix.join(name));
+    let text = files
+        .iter()
+        .find_map(|path| guarded::read_to_string(path).ok())?;
+    let line = text.lines().find_map(|line| {
+        line.trim()
+            .strip_prefix("lua_package_path")?
+            .trim()
+            .strip_suffix(';')
+    })?;
+    Some(line.trim().trim_matches('\'').to_owned())
+}
+
+/// Returns the entries that nginx's Lua path has beyond `lua_path`, the path in Kong's settings.
+/// They come from the variable `LUA_PATH` of the command that prepared `prefix`. Kong's own
+/// executable may be a script that sets it.
+pub fn extra_lua_path_entries(prefix: &Path, lua_path: &str) -> Vec<String> {
+    let rendered = rendered_lua_path(prefix).unwrap_or_default();
+    let tail = rendered.strip_prefix(lua_path).unwrap_or_default();
+    tail.split(';')
+        .filter(|entry| !entry.is_empty())
+        .map(str::to_owned)
+        .collect()
+}

@@ -1,0 +1,127 @@
+//! Reads nginx's whole configuration: its main file, with every `include` in its place.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use kctl_host::guarded;
+
+use super::{Directive, parse};
+use crate::conf::rendered::MAIN;
+
+/// Depth to which includes are followed. It also ends a cycle.
+pub const MAX_DEPTH: usize = 8;
+/// Most files that are read. A pattern that matches its own file multiplies them at each depth.
+const MAX_FILES: usize = 1_000;
+/// Most bytes of one file, and of all files. Only generated tables, as for `geo`, are larger.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+const MAX_TOTAL_BYTES: u64 = 8 << 20;
+
+/// The directives of the Kong in `prefix`, in nginx's order. An unreadable file adds none. Each
+/// span refers to the directive's own file.
+pub fn read_all(prefix: &Path) -> Vec<Directive> {
+    read_with(prefix, "")
+}
+
+/// As [`read_all`], as if the main file ended with `appendix`.
+pub fn read_with(prefix: &Path, appendix: &str) -> Vec<Directive> {
+    let mut reader = Reader {
+        prefix,
+        directives: Vec::new(),
+        files_left: MAX_FILES,
+        bytes_left: MAX_TOTAL_BYTES,
+    };
+    reader.add_file(&prefix.join(MAIN), &[], 0);
+    reader.add_text(appendix, &[], 0);
+    reader.directives
+}
+
+struct Reader<'a> {
+    prefix: &'a Path,
+    directives: Vec<Directive>,
+    files_left: usize,
+    bytes_left: u64,
+}
+
+impl Reader<'_> {
+    fn add_file(&mut self, path: &Path, context: &[String], depth: usize) {
+        let text = self.read(path).unwrap_or_default();
+        self.add_text(&text, context, depth);
+    }
+
+    fn add_text(&mut self, text: &str, context: &[String], depth: usize) {
+        for mut directive in parse(text) {
+            directive.context.splice(..0, context.iter().cloned());
+            if directive.name != "include" {
+                self.directives.push(directive);
+            } else if depth < MAX_DEPTH && self.files_left > 0 {
+                // A relative path begins at the main file, wherever the `include` stands.
+                for file in expand_glob(&self.prefix.join(directive.first())) {
+                    self.add_file(&file, &directive.context, depth + 1);
+                }
+            }
+        }
+    }
+
+    fn read(&mut self, path: &Path) -> Option<String> {
+        self.files_left = self.files_left.checked_sub(1)?;
+        let file = guarded::open(path).ok()?;
+        let mut bytes = Vec::new();
+        file.take(self.bytes_left.min(MAX_FILE_BYTES))
+            .read_to_end(&mut bytes)
+            .ok()?;
+        self.bytes_left -= bytes.len() as u64;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    }
+}
+
+/// The files that a path with `*`, `?` and `[…]` in it names, in order.
+pub fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
+    let mut found = vec![PathBuf::new()];
+    for part in pattern {
+        let mask = part.as_encoded_bytes();
+        if !mask.iter().any(|byte| b"*?[".contains(byte)) {
+            found.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
+        let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
+        found = entries
+            .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
+            .map(|entry| entry.path())
+            .collect();
+    }
+    found.retain(|path| path.is_file());
+    found.sort();
+    found
+}
+
+fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
+    if let ([b'[', rest @ ..], [byte, name @ ..]) = (mask, name)
+        && let Some(end) = memchr::memchr(b']', rest)
+    {
+        let is_match = match &rest[..end] {
+            [b'!' | b'^', class @ ..] => !is_in_class(class, *byte),
+            class => is_in_class(class, *byte),
+        };
+        return is_match && matches_glob(&rest[end + 1..], name);
+    }
+    match (mask, name) {
+        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches_glob(rest, &name[at..])),
+        ([wanted, mask @ ..], [byte, name @ ..]) => {
+            (wanted == byte || *wanted == b'?') && matches_glob(mask, name)
+        }
+        _ => mask.is_empty() && name.is_empty(),
+    }
+}
+
+/// Whether a class such as `a-z_` contains `byte`.
+fn is_in_class(class: &[u8], byte: u8) -> bool {
+    match class {
+        [first, b'-', last, rest @ ..] => {
+            (*first..=*last).contains(&byte) || is_in_class(rest, byte)
+        }
+        [member, rest @ ..] => *member == byte || is_in_class(rest, byte),
+        [] => false,
+    }
+}

@@ -1,0 +1,181 @@
+//! Checks that the settings which kctl edits in kong.conf are the ones that the running Kong has.
+//!
+//! The running settings are read from the *prepared* configuration, the output of `kong prepare`.
+//! If they differ, the age of the file tells why. A kong.conf that is newer than the prepared
+//! configuration has an edit that Kong never loaded. Otherwise a `KONG_*` variable overrides the
+//! file, and would override kctl's edit too.
+
+use std::collections::BTreeSet;
+
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::{KongConf, ManagedLuaPath, servers};
+use kctl_shared::codes::Code;
+use kctl_shared::nginx::NginxSetting;
+use kctl_shared::spec::Failure;
+
+use super::file::ConfFile;
+use super::kong_env::KongEnv;
+use crate::environment::variable;
+
+/// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from
+/// kong.conf. An edit would then have no effect, or a wrong one. Ignores the plugins in
+/// `managed_names`, which kctl itself adds or removes.
+///
+/// # Errors
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
+pub fn check_directives(
+    conf: &ConfFile,
+    prepared: &KongEnv,
+    path: &ManagedLuaPath,
+    managed_names: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let is_file_newer = conf.modified > prepared.modified;
+    let running = &prepared.dialect.expand_bundled(&prepared.plugins()?) - managed_names;
+    let in_file = &prepared.dialect.expand_bundled(&conf.conf.plugins()?) - managed_names;
+    let only_running = Vec::from_iter(&running - &in_file);
+    let only_in_file = Vec::from_iter(&in_file - &running);
+
+    if !only_running.is_empty() && is_file_newer {
+        let message = format!(
+            "kong.conf was edited after Kong last read it and lacks plugins that run: {}; \
+             reload Kong by hand, or list them again",
+            only_running.join(", ")
+        );
+        return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
+    }
+
+    // A newer file may list more plugins, because the next reload loads them.
+    let ignores_listed_plugins = !only_in_file.is_empty() && !is_file_newer;
+    let runs_unlisted_plugins = !only_running.is_empty();
+    if runs_unlisted_plugins || ignores_listed_plugins {
+        let (what, list) = if only_running.is_empty() {
+            ("lacks", only_in_file.join(", "))
+        } else {
+            ("has", only_running.join(", "))
+        };
+        let message = format!(
+            "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's \
+             start environment, so editing the file would have no effect; unset it there"
+        );
+        return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
+    }
+
+    if prepared.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
+        let (code, why) = if is_file_newer {
+            (
+                Code::EFFECTIVE_CONFIG_DIFFERS,
+                "kong.conf was edited after Kong last read it; reload Kong by hand",
+            )
+        } else {
+            (
+                Code::ENV_OVERRIDES_CONF,
+                "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
+            )
+        };
+        return Err(Failure::new(
+            code,
+            format!("the running `lua_package_path` differs from kong.conf: {why}"),
+        ));
+    }
+    Ok(())
+}
+
+/// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that
+/// list from elsewhere.
+///
+/// # Errors
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
+pub fn check_servers(
+    file: &ConfFile,
+    prepared: &KongEnv,
+    wanted: &WantedPlugins,
+) -> Result<(), Failure> {
+    let (Some(in_file), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
+        return Ok(());
+    };
+    let edits_servers = wanted.go_releases().next().is_some() || !in_file.own_servers().is_empty();
+    if !edits_servers {
+        return Ok(());
+    }
+    let Some(server) =
+        find_extra_server(running, in_file).or_else(|| find_extra_server(in_file, running))
+    else {
+        return Ok(());
+    };
+
+    let (code, why) = if file.modified > prepared.modified {
+        (
+            Code::EFFECTIVE_CONFIG_DIFFERS,
+            "the file was edited after Kong last read it; reload Kong by hand",
+        )
+    } else {
+        (
+            Code::ENV_OVERRIDES_CONF,
+            "KONG_PLUGINSERVER_NAMES is set in Kong's start environment; move it into the file",
+        )
+    };
+    Err(Failure::new(
+        code,
+        format!("the running Kong and kong.conf differ in the plugin server `{server}`: {why}"),
+    ))
+}
+
+/// Finds a plugin server of the user that is in `conf` but not in `other`. A server does not count
+/// if one of kctl's own has taken its place in `other`.
+fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
+    let mut accounted_for = BTreeSet::from_iter(other.servers());
+    accounted_for.extend(other.replaced_servers().into_values());
+    conf.servers()
+        .into_iter()
+        .find(|server| !servers::is_own(server) && !accounted_for.contains(server))
+}
+
+/// Returns an error when kctl is about to add to an `nginx_…` key, but the running Kong has a
+/// directive under that key which comes neither from kong.conf nor from kctl. If a variable sets
+/// the key, it would override kctl's line at the next start, while a reload by kctl would drop the
+/// variable's directives.
+///
+/// Checks only directives that may be repeated. For others, the running value may be Kong's own
+/// default.
+///
+/// # Errors
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
+/// configuration.
+pub fn check_nginx(
+    conf: &ConfFile,
+    prepared: &KongEnv,
+    managed_settings: &BTreeSet<NginxSetting>,
+) -> Result<(), Failure> {
+    let keys: BTreeSet<&str> = managed_settings
+        .iter()
+        .filter(|setting| setting.is_repeatable())
+        .map(|setting| setting.key.as_str())
+        .collect();
+    let explained = &conf.conf.users_nginx() | managed_settings;
+    let running = prepared.conf.nginx();
+    let foreign = running
+        .iter()
+        .find(|setting| keys.contains(setting.key.as_str()) && !explained.contains(*setting));
+    let Some(setting) = foreign else {
+        return Ok(());
+    };
+    let key = &setting.key;
+    let (code, why) = if conf.modified > prepared.modified {
+        (
+            Code::EFFECTIVE_CONFIG_DIFFERS,
+            "the file was edited after Kong last read it; reload Kong by hand".to_owned(),
+        )
+    } else {
+        let variable = variable(key);
+        (
+            Code::ENV_OVERRIDES_CONF,
+            format!("{variable} is set in Kong's start environment; unset it there"),
+        )
+    };
+    Err(Failure::new(
+        code,
+        format!("the running Kong has `{setting}`, which is not in kong.conf: {why}"),
+    ))
+}

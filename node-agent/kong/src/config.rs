@@ -1,0 +1,43 @@
+//! The agent's settings for one Kong: where it is, and how to change it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_shared::name::PluginName;
+
+use crate::admin_api::Credentials;
+use crate::environment::Variables;
+
+/// Where a node's Kong is. All paths are absolute.
+#[derive(Clone, Debug)]
+pub struct KongConfig {
+    pub bin: PathBuf,
+    pub conf: PathBuf,
+    pub prefix: PathBuf,
+    /// The custom nginx template, where Kong's start command does not show it.
+    pub nginx_conf: Option<PathBuf>,
+    pub state_dir: PathBuf,
+    /// Holds `gen/<link directory>`.
+    pub lua_dir: PathBuf,
+    /// The previous `lua_dir`, if the agent has moved away from one.
+    pub former_lua_dir: Option<PathBuf>,
+    /// This process starts Kong, so Kong has its user and variables.
+    pub starts_kong: bool,
+    pub preflight: Preflight,
+    pub apply: Apply,
+    pub credentials: Credentials,
+    /// Variables for the servers of plugins in Go.
+    pub server_env: BTreeMap<PluginName, Variables>,
+}
+
+/// How Kong loads a changed list of plugins. Kong before 0.11 is always restarted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Apply {
+    /// `kong prepare` and a reload: no request is lost.
+    #[default]
+    Reload,
+    /// `kong restart`: the node serves no requests for a moment.
+    Restart,
+}

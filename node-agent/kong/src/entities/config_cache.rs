@@ -1,0 +1,130 @@
+//! Reads the plugin entities in a data plane's cache of its configuration. A data plane has no API
+//! that tells them.
+//!
+//! Kong 3 keeps the cache in LMDB, with values in LuaJIT's serialization. Neither is a promised
+//! interface, and Kong Enterprise can encrypt the file. So an entity that is found here is certain,
+//! but finding none proves nothing.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod lmdb;
+mod lua_value;
+mod workspaces;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use kctl_kong_config::scope::ScopeKind;
+use kctl_shared::spec::{Entity, KongRole};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::admin_api;
+use crate::conf::kong_env::KongEnv;
+use lmdb::Snapshot;
+pub use lmdb::Version;
+pub use workspaces::read_workspaces;
+
+const DATABASE: &str = "_default";
+/// With those of [`ScopeKind`], the fields that the Admin API shows too.
+const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
+/// Kong may write a new configuration while the former one is read.
+const TRIES: usize = 3;
+
+/// Remembers the plugins' names until Kong writes another [`Version`] of its file.
+#[derive(Debug, Default)]
+pub struct ConfigCache {
+    names: Mutex<Option<(Version, BTreeSet<String>)>>,
+}
+
+impl ConfigCache {
+    /// The plugins that have entities; empty if the node is no data plane.
+    pub fn names(&self, prefix: &Path, prepared: &KongEnv) -> BTreeSet<String> {
+        let Some(path) = lmdb_path(prefix, prepared) else {
+            return BTreeSet::new();
+        };
+        let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
+
+        let mut cache = self.names.lock();
+        if cache.as_ref().map(|(version, _)| *version) != version {
+            let name = |row: &Value| row["name"].as_str().map(str::to_owned);
+            *cache = read_rows(&path)
+                .map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
+        }
+        cache
+            .as_ref()
+            .map(|(_, names)| names.clone())
+            .unwrap_or_default()
+    }
+}
+
+/// The entities of `plugin`; empty if the node is no data plane.
+pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> {
+    let (_, rows) = lmdb_path(prefix, prepared)
+        .and_then(|path| read_rows(&path))
+        .unwrap_or_default();
+    let plugin_rows = rows.iter().filter(|(_, row)| row["name"] == plugin);
+    plugin_rows
+        .map(|(id, row)| admin_api::entity_from_row(id, row, ""))
+        .collect()
+}
+
+/// `None` if the node is no data plane, or has no readable cache.
+pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<Version> {
+    Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
+}
+
+fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
+    if prepared.role() != KongRole::DataPlane {
+        return None;
+    }
+    let directory = prepared.get("lmdb_environment_path")?;
+    Some(prefix.join(directory).join("data.mdb"))
+}
+
+/// All plugin entities, by id.
+fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
+    read_consistently(path, |snapshot| {
+        let mut rows = BTreeMap::new();
+        for prefix in key_prefixes("plugins") {
+            snapshot.for_each_value(DATABASE, &prefix, &mut |value| {
+                rows.extend(decode_row(value))
+            })?;
+        }
+        Some(rows)
+    })
+}
+
+/// How the keys of a table's entities begin: up to Kong 3.8, in 3.9, and later.
+fn key_prefixes(table: &str) -> [String; 3] {
+    [
+        format!("{table}:"),
+        format!("{table}|"),
+        format!("I|{table}|"),
+    ]
+}
+
+/// Repeats `read` if Kong writes meanwhile, because the result may then be inconsistent.
+fn read_consistently<T>(
+    path: &Path,
+    read: impl Fn(&Snapshot) -> Option<T>,
+) -> Option<(Version, T)> {
+    (0..TRIES).find_map(|_| {
+        let snapshot = Snapshot::open(path)?;
+        let result = read(&snapshot)?;
+        (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, result))
+    })
+}
+
+/// Decodes an entity, and returns it with its id; `None` for the indexes that Kong keeps under
+/// similar keys.
+fn decode_row(value: &[u8]) -> Option<(String, Value)> {
+    let Value::Object(mut row) = lua_value::decode(value)? else {
+        return None;
+    };
+    let scopes = ScopeKind::ALL.map(ScopeKind::as_str);
+    row.retain(|field, _| FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()));
+    Some((row.get("id")?.as_str()?.to_owned(), row.into()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,49 @@
+//! Reads from a data plane's cache all entities that a rehearsal may need.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kctl_rehearsal::planner::{Kind, Store};
+
+use super::{DATABASE, key_prefixes, lmdb_path, lua_value, read_consistently};
+use crate::conf::kong_env::KongEnv;
+
+/// Limits the memory for consumers, and for each kind of their data. There may be millions.
+const MAX_CONSUMER_ROWS: usize = 50_000;
+
+/// The entities of these kinds, by workspace. `None` if the cache shows no entity at all, because
+/// it may then be encrypted or in an unknown format.
+pub fn read_workspaces(prefix: &Path, prepared: &KongEnv, kinds: &[Kind]) -> Option<Vec<Store>> {
+    let (_, workspaces) = read_consistently(&lmdb_path(prefix, prepared)?, |snapshot| {
+        let mut workspaces = BTreeMap::new();
+        for &kind in kinds {
+            for key_prefix in key_prefixes(kind.table()) {
+                snapshot.for_each_value(DATABASE, &key_prefix, &mut |value| {
+                    add_row(&mut workspaces, kind, value)
+                })?;
+            }
+        }
+        Some(workspaces)
+    })?;
+    (!workspaces.is_empty()).then(|| workspaces.into_values().collect())
+}
+
+fn add_row(workspaces: &mut BTreeMap<String, Store>, kind: Kind, value: &[u8]) {
+    let is_limited = kind.is_credential() || matches!(kind, Kind::Consumers | Kind::Acls);
+    if is_limited
+        && workspaces
+            .values()
+            .map(|store| store.count(kind))
+            .sum::<usize>()
+            >= MAX_CONSUMER_ROWS
+    {
+        return;
+    }
+    // Kong keeps its indexes under similar keys.
+    if let Some(row) = lua_value::decode(value).filter(|row| row["id"].is_string()) {
+        workspaces
+            .entry(row["ws_id"].to_string())
+            .or_default()
+            .insert(kind, row);
+    }
+}

@@ -1,0 +1,323 @@
+//! Finds the *identity* of Kong's master: its user, groups, capabilities and variables.
+//!
+//! Every command of Kong runs with that identity (invariant I26 in ARCHITECTURE.md). While Kong
+//! runs, it is read from the master. While Kong is down, it comes from the best available
+//! [`Source`].
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kctl_host::durable::read_json;
+use kctl_host::rights::{Rights, find_group};
+use kctl_net::tls::write_private;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::config::KongConfig;
+use crate::environment::Variables;
+use crate::process::unit::Unit;
+use crate::process::{self, ProcessId, ProcessTree, supervised};
+
+/// The file in the agent's state directory that describes the last master.
+const LAST_MASTER: &str = "master.json";
+/// How long an answer about a stopped Kong is reused. Each new one asks systemd.
+const VALID_WHILE_DOWN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub rights: Rights,
+    pub source: Source,
+    /// Kong's environment variables, as far as `source` reveals them.
+    pub variables: Variables,
+}
+
+/// Where an identity comes from, in order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The running master.
+    Master,
+    /// The running master, whose memory kctl may not read. The variables are those of its unit.
+    ClosedMaster,
+    /// The systemd unit that starts Kong.
+    Unit,
+    /// The last master that the agent saw.
+    LastMaster,
+    /// The owner of Kong's files. Kong's package gives them to `kong` even if the master runs as
+    /// root.
+    Guess,
+    /// This process: it starts Kong, or no other user owns any of Kong's files.
+    Own,
+}
+
+/// The content of [`LAST_MASTER`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct LastMaster {
+    prefix: PathBuf,
+    rights: Rights,
+    variables: Variables,
+    /// The unit that had started it with these rights.
+    unit: Option<String>,
+}
+
+/// The paths from which the identity of a Kong that is down is inferred.
+#[derive(Clone, Copy, Debug)]
+pub struct KongPaths<'a> {
+    pub bin: &'a Path,
+    pub conf: &'a Path,
+    pub prefix: &'a Path,
+    pub state_dir: &'a Path,
+}
+
+impl Identity {
+    /// The identity of this process.
+    pub fn own() -> Self {
+        Self {
+            rights: Rights::own(),
+            source: Source::Own,
+            variables: Variables::new(),
+        }
+    }
+
+    /// The identity of the running master in `tree`, or of Kong's next start if it is down.
+    pub fn find(paths: KongPaths<'_>, tree: Option<&ProcessTree>) -> Self {
+        tree.map_or_else(|| Self::of_next_start(paths), Self::of_master)
+    }
+
+    fn of_master(tree: &ProcessTree) -> Self {
+        let pid = tree.master.pid;
+        let (source, variables) = match process::start_variables(pid) {
+            Some(variables) => (Source::Master, variables),
+            None => (
+                Source::ClosedMaster,
+                unit_of(tree)
+                    .map(|unit| unit.variables())
+                    .unwrap_or_default(),
+            ),
+        };
+        Self {
+            rights: tree.rights.clone(),
+            source,
+            variables: variables.into_iter().collect(),
+        }
+    }
+
+    /// Infers the identity while Kong is down: from its systemd unit, else from the record of the
+    /// last master, else from the owner of its files.
+    fn of_next_start(paths: KongPaths<'_>) -> Self {
+        let last = paths.last_master();
+        if let Some(unit) = find_unit_of_next_start(paths.prefix, last.as_ref())
+            && let Some(rights) = unit.rights()
+        {
+            return Self {
+                rights,
+                source: Source::Unit,
+                variables: unit.variables().into_iter().collect(),
+            };
+        }
+
+        if let Some(LastMaster {
+            rights, variables, ..
+        }) = last
+        {
+            return Self {
+                rights,
+                source: Source::LastMaster,
+                variables,
+            };
+        }
+
+        match paths.find_other_owner() {
+            Some(owner) => Self {
+                rights: Rights::of_owner(owner),
+                source: Source::Guess,
+                ..Self::own()
+            },
+            None => Self::own(),
+        }
+    }
+
+    /// The best guess at the environment of Kong's plugins. If the master's variables cannot be
+    /// read, this adds the variables of this process, unless that would reveal root's variables to
+    /// another user.
+    pub fn likely_variables(&self) -> Variables {
+        if self.source == Source::Master || self.rights.drops_root() {
+            return self.variables.clone();
+        }
+
+        let kong_variables = self.variables.clone().into_iter();
+        let own_variables = process::utf8_variables(std::env::vars_os());
+        if self.source == Source::LastMaster {
+            // The recorded values may be out of date. Kong's start script may be running this
+            // process, so its values win.
+            kong_variables.chain(own_variables).collect()
+        } else {
+            own_variables.chain(kong_variables).collect()
+        }
+    }
+
+    /// Filters this process's `variables` for a command that runs as Kong's user, who can then read
+    /// them. If this process is root and Kong is not, only those remain that Kong has too. Under
+    /// `kctl node-agent run`, both have the same variables anyway.
+    pub fn without_root_variables(&self, variables: &Variables) -> Variables {
+        let mut variables = variables.clone();
+        if self.rights.drops_root() && !supervised::is_supervised() {
+            variables.retain(|name, value| self.variables.get(name) == Some(value));
+        }
+        variables
+    }
+
+    /// The user of the workers under nginx's directive `user NAME [GROUP]`, or under Kong's
+    /// default.
+    pub fn worker_rights(&self, directive: Option<&str>) -> Rights {
+        // Only a master that is root changes the user.
+        if self.rights.user != 0 {
+            return self.rights.clone();
+        }
+        let mut names = directive.unwrap_or("kong").split_whitespace();
+        match names.next().and_then(Rights::of_account) {
+            Some(account) => Rights {
+                group: names.next().and_then(find_group).unwrap_or(account.group),
+                ..account
+            },
+            None => Rights::of_account("nobody").unwrap_or_else(|| self.rights.clone()),
+        }
+    }
+
+    /// A note for error messages, if Kong's user is only a guess.
+    pub fn guess_note(&self) -> Option<String> {
+        (self.source == Source::Guess).then(|| {
+            format!(
+                "kctl guessed from the owner of Kong's files that Kong runs as user {}",
+                self.rights.user
+            )
+        })
+    }
+}
+
+/// The systemd unit that will start Kong: the unit of the last master, or else the one from Kong's
+/// package.
+fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> Option<Unit> {
+    let recorded_name = last_master.and_then(|last| last.unit.as_deref());
+    if let Some(unit) = recorded_name.and_then(Unit::named) {
+        return Some(unit);
+    }
+    // The packaged unit exists even if another supervisor starts Kong, perhaps as another user. So
+    // it wins over the record of the last master only if systemd uses it.
+    let packaged = Unit::of(prefix, None)?;
+    (last_master.is_none() || packaged.is_in_use()).then_some(packaged)
+}
+
+/// The unit of the master, unless it is another user's. A deployment's unit may start Kong through
+/// `su`.
+fn unit_of(tree: &ProcessTree) -> Option<Unit> {
+    Unit::of_process(tree.master.pid).filter(|unit| {
+        unit.rights()
+            .is_some_and(|rights| rights.user == tree.rights.user)
+    })
+}
+
+impl KongPaths<'_> {
+    fn last_master(&self) -> Option<LastMaster> {
+        read_json::<LastMaster>(&self.state_dir.join(LAST_MASTER))
+            .filter(|last| process::is_same_path(&last.prefix, self.prefix))
+    }
+
+    /// Finds the user and group of a file of Kong that is not the agent's. That owner can
+    /// control what Kong's commands execute, so the commands must not run as root.
+    fn find_other_owner(&self) -> Option<(u32, u32)> {
+        let own = rustix::process::geteuid();
+        let prepared = self.prefix.join(".kong_env");
+        let mut paths = vec![prepared.as_path()];
+        if own.is_root() {
+            paths.extend([self.prefix, self.conf, self.bin]);
+            paths.extend([self.conf, self.bin].into_iter().filter_map(Path::parent));
+        }
+        let files = paths
+            .into_iter()
+            .flat_map(|path| [fs::symlink_metadata(path), fs::metadata(path)]);
+        files
+            .flatten()
+            .map(|file| (file.uid(), file.gid()))
+            .find(|(user, _)| *user != own.as_raw())
+    }
+
+    /// Saves the identity of the running master, unless the record already has it.
+    fn record_master(&self, identity: &Identity, tree: &ProcessTree) {
+        let last = LastMaster {
+            prefix: self.prefix.to_owned(),
+            rights: identity.rights.clone(),
+            variables: identity.variables.clone(),
+            unit: unit_of(tree)
+                .filter(|unit| unit.main_pid() == Some(tree.master.pid))
+                .and_then(|unit| unit.name()),
+        };
+        if self.last_master().as_ref() != Some(&last)
+            && let Err(error) = write_private(
+                &self.state_dir.join(LAST_MASTER),
+                &serde_json::to_vec(&last).unwrap_or_default(),
+            )
+        {
+            tracing::warn!(%error, "cannot record the user of Kong's master");
+        }
+    }
+}
+
+impl KongConfig {
+    pub fn paths(&self) -> KongPaths<'_> {
+        KongPaths {
+            bin: &self.bin,
+            conf: &self.conf,
+            prefix: &self.prefix,
+            state_dir: &self.state_dir,
+        }
+    }
+}
+
+/// Caches the identity while the same master runs. It also records each new master for the time
+/// when Kong is down.
+#[derive(Debug, Default)]
+pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
+
+#[derive(Debug)]
+struct CachedIdentity {
+    identity: Arc<Identity>,
+    master: Option<ProcessId>,
+    found_at: Instant,
+}
+
+impl IdentityCache {
+    pub fn of(&self, config: &KongConfig, tree: Option<&ProcessTree>) -> Arc<Identity> {
+        let master = tree.map(|tree| tree.master);
+        let mut cache = self.0.lock();
+        if let Some(cached) = &*cache
+            && cached.master == master
+            && (master.is_some() || cached.found_at.elapsed() <= VALID_WHILE_DOWN)
+        {
+            return cached.identity.clone();
+        }
+
+        let identity = Arc::new(Self::find_and_record(config, tree));
+        *cache = Some(CachedIdentity {
+            identity: identity.clone(),
+            master,
+            found_at: Instant::now(),
+        });
+        identity
+    }
+
+    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> Identity {
+        // A process that starts Kong has its user and variables, so it needs no record.
+        if config.starts_kong || supervised::is_supervised() {
+            return tree.map_or_else(Identity::own, Identity::of_master);
+        }
+
+        let identity = Identity::find(config.paths(), tree);
+        if let Some(tree) = tree {
+            config.paths().record_master(&identity, tree);
+        }
+        identity
+    }
+}

@@ -1,0 +1,346 @@
+//! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
+//! output. Leaves no processes behind.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kctl_host::process_group::ProcessGroup;
+use kctl_host::seal::{FileLimit, Seal};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, umask};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::{Child, Command};
+
+use super::locate;
+use crate::conf::inheritance::is_for_plugins;
+use crate::environment::Environment;
+use crate::identity::Identity;
+use crate::logs::kong_messages;
+use crate::process::start_command::TEMPLATE_OPTION;
+use crate::process::{ProcessTree, supervised};
+
+/// Bytes that are kept of each output stream; the rest is read and dropped.
+const MAX_OUTPUT: u64 = 256 << 10;
+
+/// How long a finished command's streams may stay open. A daemon that inherited them must not block
+/// the agent.
+const STREAM_GRACE: Duration = Duration::from_secs(1);
+
+/// Commands that write nginx.conf.
+const RENDERING_COMMANDS: [&str; 4] = ["prepare", "reload", "restart", "start"];
+
+/// A custom nginx template.
+#[derive(Clone, Debug)]
+pub struct Template {
+    pub path: PathBuf,
+    /// The prefix in which its relative paths start.
+    pub prefix: PathBuf,
+}
+
+/// Kong's executable and the user to run it as.
+#[derive(Clone, Debug)]
+pub struct Cli {
+    pub bin: PathBuf,
+    pub identity: Arc<Identity>,
+    /// Soft limit on open files; Kong renders its worker connections from it.
+    pub open_files: Option<u64>,
+    /// Every command that writes nginx.conf gets it.
+    pub template: Option<Template>,
+    /// Variables that every command gets: those of Kong's master. They include its `KONG_*`
+    /// settings only if `kctl node-agent run` has started it.
+    pub variables: Environment,
+    /// The prefix of the node's real Kong. A scratch Kong, which is started only for a test, runs
+    /// its workers as the same user as that Kong.
+    pub node_prefix: Option<PathBuf>,
+    /// Commands run at a lower priority.
+    pub has_low_priority: bool,
+    /// Commands run without a network, and inherit this seal's limit on files.
+    pub seal: Option<Arc<Seal>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct CommandOutput {
+    /// `None` when a signal ended the command.
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl CommandOutput {
+    pub fn succeeded(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// Kong's own error message; empty if it printed none.
+    pub fn error_message(&self) -> String {
+        let message = kong_messages::extract_message(&self.stderr);
+        if message.is_empty() {
+            kong_messages::extract_message(&self.stdout)
+        } else {
+            message
+        }
+    }
+
+    /// Why the command failed, for the end of a message.
+    pub fn failure_reason(&self) -> String {
+        match (self.error_message().as_str(), self.code) {
+            ("", Some(code)) => format!("exit code {code} without a message"),
+            ("", None) => "ended by a signal without a message".into(),
+            (message, _) => kong_messages::quote(message),
+        }
+    }
+}
+
+impl Cli {
+    /// A command line without a template or limits, which is enough if no prefix is touched.
+    pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
+        let mut variables = identity.variables.clone();
+        // Keep what plugins may read, but none of Kong's settings.
+        variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
+        variables.extend(supervised::environment());
+        Self {
+            bin: bin.to_owned(),
+            identity,
+            open_files: None,
+            template: None,
+            variables,
+            node_prefix: None,
+            has_low_priority: false,
+            seal: None,
+        }
+    }
+
+    pub fn template_path(&self) -> Option<&Path> {
+        self.template
+            .as_ref()
+            .map(|template| template.path.as_path())
+    }
+
+    /// Checks that Kong's user may read the node's kong.conf, of which scratch prefixes get a copy.
+    ///
+    /// # Errors
+    /// `CONF_UNREADABLE`.
+    pub fn check_can_read(&self, conf: &Path) -> Result<(), Failure> {
+        if !self.identity.rights.is_denied(conf) {
+            return Ok(());
+        }
+        let who = self
+            .identity
+            .guess_note()
+            .unwrap_or_else(|| format!("Kong runs as user {}", self.identity.rights.user));
+        Err(Failure::new(
+            Code::CONF_UNREADABLE,
+            format!("{who}, who may not read {}", conf.display()),
+        ))
+    }
+
+    /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under
+    /// `kctl node-agent run`, it also gets Kong's working directory.
+    ///
+    /// # Errors
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error
+    /// here.
+    pub async fn run(
+        &self,
+        args: &[&str],
+        environment: &Environment,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
+        self.run_in(default_directory(), args, environment, limit)
+            .await
+    }
+
+    /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that
+    /// the command starts keeps that working directory.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn run_in(
+        &self,
+        directory: &Path,
+        args: &[&str],
+        environment: &Environment,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
+        let mut command = self.command(&self.bin, directory)?;
+        command.args(args).envs(environment);
+        let renders_nginx_conf = args
+            .first()
+            .is_some_and(|verb| RENDERING_COMMANDS.contains(verb));
+        if renders_nginx_conf && let Some(path) = self.template_path() {
+            command.arg(TEMPLATE_OPTION).arg(path);
+        }
+
+        let spawned = match &self.seal {
+            Some(seal) => seal
+                .spawn(command, FileLimit::Deferred)
+                .map(|process| (process.child, process.group)),
+            None => ProcessGroup::spawn(&mut command),
+        };
+        let (child, group) = spawned.map_err(|error| self.spawn_failure(&error))?;
+        if self.has_low_priority {
+            group.lower_priority();
+        }
+        match tokio::time::timeout(limit, wait(child)).await {
+            Ok(Ok(output)) => {
+                // The command has ended, so its process group need not be killed. A Kong that it
+                // has started runs in a session of its own.
+                group.detach();
+                Ok(output)
+            }
+            Ok(Err(error)) => Err(self.spawn_failure(&error)),
+            Err(_) => {
+                let message = format!(
+                    "`kong {}` did not end within {limit:?} and was stopped",
+                    args.first().unwrap_or(&"")
+                );
+                Err(Failure::new(Code::KONG_HANGS, message))
+            }
+        }
+    }
+
+    /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which
+    /// `kong prepare` ends.
+    pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
+        let test = async {
+            let mut command = self
+                .command(&tree.executable()?, default_directory())
+                .ok()?;
+            command
+                .arg0("nginx")
+                .args(["-t", "-c", "nginx.conf", "-p"])
+                .arg(prefix);
+            // With this variable, the test does not initialize Kong.
+            let (child, _group) =
+                ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
+            wait(child).await.ok()
+        };
+        tokio::time::timeout(limit, test)
+            .await
+            .ok()
+            .flatten()
+            .is_some_and(|output| output.succeeded())
+    }
+
+    /// `program` with the user, limits and variables of Kong's commands.
+    fn command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
+        self.raise_open_files()?;
+        loosen_umask();
+
+        let rights = &self.identity.rights;
+        // A command that runs as another user must not get root's home directory.
+        let home = if rights.drops_root() {
+            None
+        } else {
+            locate::home()
+        };
+        let mut command = rights.command(program, directory);
+        command
+            .env("PATH", locate::search_path())
+            .env("HOME", home.unwrap_or_else(|| "/".into()))
+            .envs(&self.variables);
+        Ok(command)
+    }
+
+    /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is
+    /// harmless.
+    fn raise_open_files(&self) -> Result<(), Failure> {
+        let Some(wanted) = self.open_files else {
+            return Ok(());
+        };
+        let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
+        if current == Some(wanted) {
+            return Ok(());
+        }
+        rustix::process::setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(wanted),
+                maximum,
+            },
+        )
+        .map_err(|_| {
+            let message = format!(
+                "Kong may open {wanted} files, but the agent only {}; \
+                 raise the agent's limit (LimitNOFILE)",
+                maximum.unwrap_or_default()
+            );
+            Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message)
+        })
+    }
+
+    fn spawn_failure(&self, error: &io::Error) -> Failure {
+        let bin = self.bin.display();
+        match error.kind() {
+            io::ErrorKind::NotFound => Failure::new(
+                Code::KONG_NOT_FOUND,
+                format!(
+                    "{bin} was not found; set the path of Kong's executable in the agent's \
+                     configuration"
+                ),
+            ),
+            _ => Failure::new(
+                Code::KONG_NOT_RUNNABLE,
+                format!("{bin} could not be run ({error})"),
+            ),
+        }
+    }
+}
+
+/// Changes the umask of this process, which commands inherit. With 027, workers of another user
+/// could not read a new prefix.
+fn loosen_umask() {
+    let usual = Mode::from_raw_mode(0o022);
+    // `umask` returns the former mask, and there is no other call that reads it.
+    let previous = umask(usual);
+    umask(previous & usual);
+}
+
+/// The working directory for Kong's commands. Under `kctl node-agent run`, the agent's own
+/// directory is also Kong's.
+pub(crate) fn default_directory() -> &'static Path {
+    Path::new(if supervised::is_supervised() {
+        "."
+    } else {
+        "/"
+    })
+}
+
+/// Waits for the end of a command, and collects its output.
+async fn wait(mut child: Child) -> io::Result<CommandOutput> {
+    let stdout = tokio::spawn(read_bounded(child.stdout.take()));
+    let stderr = tokio::spawn(read_bounded(child.stderr.take()));
+    let status = child.wait().await?;
+    Ok(CommandOutput {
+        code: status.code(),
+        stdout: finish_reading(stdout).await,
+        stderr: finish_reading(stderr).await,
+    })
+}
+
+async fn finish_reading(mut reader: tokio::task::JoinHandle<String>) -> String {
+    let text = tokio::time::timeout(STREAM_GRACE, &mut reader).await;
+    reader.abort();
+    text.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+async fn read_bounded(stream: Option<impl AsyncRead + Unpin>) -> String {
+    let Some(mut stream) = stream else {
+        return String::new();
+    };
+    let mut bytes = Vec::new();
+    if (&mut stream)
+        .take(MAX_OUTPUT)
+        .read_to_end(&mut bytes)
+        .await
+        .is_ok()
+    {
+        // Drain the rest, or the command would block on a full pipe.
+        let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,127 @@
+//! Asks Kong what `bundled` stands for, and where it finds its modules.
+//!
+//! Neither follows from the version: Kong Enterprise and private builds have more. The Admin API
+//! may be off, and Kong's own files may be bytecode. So `kong config parse` loads a plugin that
+//! prints both and ends the command.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::cli::{Cli, CommandOutput};
+use crate::environment::Environment;
+use crate::scratch::Scratch;
+
+const PLUGIN: &str = "kctl-question";
+const QUERY_SCRIPT: &str = r#"
+local names = {}
+for name in pairs(require("kong.constants").BUNDLED_PLUGINS) do names[#names + 1] = name end
+io.stdout:write("\nbundled=", table.concat(names, ","), "\npath=", package.path, ";", package.cpath, "\n")
+io.stdout:flush()
+os.exit(0)
+"#;
+/// Without listeners, Kong generates no certificates.
+const SETTINGS: &str = "database = off\nproxy_listen = off\nadmin_listen = off\n\
+    admin_gui_listen = off\nanonymous_reports = off\n";
+
+#[derive(Clone, Debug)]
+pub struct Distribution {
+    pub bundled: Arc<BTreeSet<String>>,
+    /// Lua's templates for modules, in Lua and in C, without those of the node's kong.conf.
+    pub search_path: Vec<String>,
+}
+
+impl Distribution {
+    /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the
+    /// node.
+    pub async fn ask(
+        cli: &Cli,
+        prefix: &Path,
+        dialect: &Dialect,
+        timeout: Duration,
+    ) -> Option<Self> {
+        if dialect.preflight_support != PreflightSupport::ParseAndBoot {
+            return None;
+        }
+        let warn = |failure: &Failure| {
+            tracing::warn!(
+                %failure,
+                "Kong did not name its bundled plugins; assuming those of open-source Kong"
+            );
+        };
+        run_query_plugin(cli, prefix, timeout)
+            .await
+            .inspect_err(warn)
+            .ok()
+    }
+}
+
+async fn run_query_plugin(
+    cli: &Cli,
+    prefix: &Path,
+    timeout: Duration,
+) -> Result<Distribution, Failure> {
+    let scratch = Scratch::new(prefix, cli)?;
+    // Depending on its version, Kong loads the schema or the handler first.
+    let schema = scratch.write(
+        &format!("kong/plugins/{PLUGIN}/schema.lua"),
+        QUERY_SCRIPT.as_bytes(),
+    )?;
+    scratch.write(
+        &format!("kong/plugins/{PLUGIN}/handler.lua"),
+        QUERY_SCRIPT.as_bytes(),
+    )?;
+    let plugin_template = scratch
+        .prefix()
+        .with_file_name("?.lua")
+        .to_string_lossy()
+        .into_owned();
+    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {plugin_template}\n");
+
+    // The node's settings would replace those of the question.
+    let mut cli = cli.clone();
+    cli.variables
+        .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
+    let command = ["config", "parse", &*schema.to_string_lossy()];
+    let output = scratch
+        .run(
+            &cli,
+            &command,
+            conf.as_bytes(),
+            &Environment::new(),
+            timeout,
+        )
+        .await?;
+
+    let bundled = parse_list(&output, "bundled=", ',')?;
+    let mut search_path = parse_list(&output, "path=", ';')?;
+    search_path.retain(|template| *template != plugin_template);
+    Ok(Distribution {
+        bundled: Arc::new(BTreeSet::from_iter(bundled)),
+        search_path,
+    })
+}
+
+/// The items on the line of the output that begins with `key`.
+fn parse_list(output: &CommandOutput, key: &str, separator: char) -> Result<Vec<String>, Failure> {
+    let Some(line) = output
+        .stdout
+        .lines()
+        .find_map(|line| line.strip_prefix(key))
+    else {
+        return Err(Failure::new(
+            Code::KONG_NOT_RUNNABLE,
+            output.failure_reason(),
+        ));
+    };
+    Ok(line
+        .split(separator)
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
+        .collect())
+}

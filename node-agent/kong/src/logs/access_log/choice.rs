@@ -1,0 +1,311 @@
+//! Chooses the most useful of the proxy's access logs, or says why the agent can read none.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use kctl_log_format::{Fields, Format};
+
+use super::definition::{COMBINED, find_format};
+use super::directives::{self, Servers};
+use crate::admin_api::listen::{Listener, Server};
+use crate::conf::kong_env::KongEnv;
+use crate::conf::nginx_conf::{Directive, includes};
+use crate::logs::log_file::{self, LogFile};
+use crate::process::ProcessTree;
+
+/// Lines that come later than this may miss a watch.
+const MAX_FLUSH_MS: u64 = kctl_shared::traffic::WATCH_MS;
+/// The default of nginx, and of Kong.
+const DEFAULT_LOG: &str = "logs/access.log";
+/// The settings that can turn the proxy's log off, innermost level first.
+const SETTINGS: [&str; 4] = [
+    "nginx_location_access_log",
+    "nginx_proxy_access_log",
+    "proxy_access_log",
+    "nginx_http_access_log",
+];
+
+/// An access log of the proxy that the agent can read.
+#[derive(Clone, Debug)]
+pub struct ChosenLog {
+    /// Its path, as nginx's configuration has it.
+    pub name: String,
+    pub format_name: String,
+    pub fields: Fields,
+    pub buffering: Buffering,
+    /// The value of `if=`.
+    pub condition: Option<String>,
+    /// The format has no status, or is unknown and read as `combined`. Lines still show requests.
+    pub format_problem: Option<NoLog>,
+    pub format: Format,
+    /// Some servers or locations of the proxy do not write to it.
+    pub is_bypassed: bool,
+    /// The names of the proxy's other logs.
+    pub siblings: Vec<String>,
+    /// The logs of other servers, each with the name of its format.
+    pub foreign_logs: Vec<(String, String)>,
+    pub api_ports: Vec<u16>,
+    pub proxy_ports: Vec<u16>,
+}
+
+/// How long a worker keeps a line before it writes it. Later variants take longer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Buffering {
+    #[default]
+    None,
+    /// At most so many milliseconds.
+    FlushedAfter(u64),
+    /// Until its buffer is full, or it exits.
+    UntilFull,
+}
+
+/// Why the agent can read no access log, or not its statuses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoLog {
+    #[error("the node has no HTTP proxy")]
+    NoProxy,
+    /// Without a setting, the directive is in a template or in an included file.
+    #[error("{}", describe_off(*setting))]
+    Off { setting: Option<&'static str> },
+    #[error("the access log goes to syslog")]
+    Syslog,
+    #[error("the path of the access log {0} has a variable")]
+    VariablePath(String),
+    #[error("the access log {0} is compressed with gzip")]
+    Compressed(String),
+    #[error("the access log {0} is not a readable file that Kong writes to")]
+    Unreadable(String),
+    #[error("kctl cannot read the definition of log_format {0}")]
+    UnknownFormat(String),
+    #[error("log_format {0} has no $status")]
+    NoStatus(String),
+}
+
+fn describe_off(setting: Option<&str>) -> String {
+    match setting {
+        Some(key) => format!("{key} = off"),
+        None => "nginx's configuration has access_log off".to_owned(),
+    }
+}
+
+impl Buffering {
+    pub fn is_too_slow(self) -> bool {
+        self > Self::FlushedAfter(MAX_FLUSH_MS)
+    }
+
+    /// The longest delay of a line; `u64::MAX` if there is no limit.
+    pub fn max_delay_ms(self) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::FlushedAfter(ms) => ms,
+            Self::UntilFull => u64::MAX,
+        }
+    }
+
+    fn of(log: &Directive) -> Self {
+        match find_option(log, "flush=").and_then(parse_duration_ms) {
+            Some(ms) => Self::FlushedAfter(ms),
+            None if find_option(log, "buffer=").is_some() => Self::UntilFull,
+            None => Self::None,
+        }
+    }
+}
+
+impl ChosenLog {
+    /// Why statuses may be missing from the log, or come too late for a watch.
+    pub fn describe_status_gap(&self) -> Option<String> {
+        if let Some(problem) = &self.format_problem {
+            return Some(problem.to_string());
+        }
+        if let Some(condition) = &self.condition {
+            return Some(format!("the access log has if={condition}"));
+        }
+        match self.buffering {
+            Buffering::UntilFull => Some("the access log has buffer= without flush=".to_owned()),
+            Buffering::FlushedAfter(ms) if self.buffering.is_too_slow() => {
+                Some(format!("the access log has flush={}s", ms.div_ceil(1_000)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Greater for a more useful log. A short delay is a smaller loss than a missing field.
+    fn rank(&self) -> impl Ord + use<> {
+        let Fields {
+            path,
+            method,
+            host,
+            request_time,
+            upstream_status,
+            time,
+        } = self.fields;
+        let count = |fields: &[bool]| fields.iter().filter(|has| **has).count();
+        (
+            self.format_problem.is_none(),
+            self.format.has_status,
+            self.condition.is_none(),
+            !self.buffering.is_too_slow(),
+            path,
+            self.format.has_original_path(),
+            count(&[host, request_time]),
+            Reverse(self.buffering),
+            count(&[method, upstream_status, time]),
+        )
+    }
+}
+
+/// The log that the agent reads for the Kong in `prefix`. If Kong does not run, every file counts
+/// as readable.
+///
+/// # Errors
+/// The problem of the first log, if no log is usable.
+pub fn choose(prefix: &Path, prepared: &KongEnv) -> Result<ChosenLog, NoLog> {
+    if matches!(prepared.listener(Server::Proxy), Listener::Off) {
+        return Err(NoLog::NoProxy);
+    }
+    let master = ProcessTree::of(prefix).map(|tree| tree.master.pid);
+    let is_readable = |name: &str| {
+        master.is_none_or(|master| {
+            LogFile::near_end(&log_file::locate_for(master, prefix, name), 0).is_written_by(master)
+        })
+    };
+    choose_readable(prefix, |key| prepared.get(key), is_readable)
+}
+
+/// As [`choose`]. `setting` looks up a key of kong.conf, and `is_readable` checks a log's name.
+pub fn choose_readable<'a>(
+    prefix: &Path,
+    setting: impl Fn(&str) -> Option<&'a str>,
+    is_readable: impl Fn(&str) -> bool,
+) -> Result<ChosenLog, NoLog> {
+    let conf = includes::read_all(prefix);
+    let default_log = directives::from_settings([DEFAULT_LOG]);
+    let main_log = setting("proxy_access_log").unwrap_or(DEFAULT_LOG);
+    let proxy_logs = directives::from_settings(
+        [main_log]
+            .into_iter()
+            .chain(setting("nginx_proxy_access_log")),
+    );
+    let api_logs = directives::from_settings(
+        ["admin_access_log", "status_access_log"]
+            .into_iter()
+            .filter_map(&setting),
+    );
+
+    let mut servers = Servers::find(&conf, &default_log);
+    if servers.proxy.is_empty() {
+        // The files do not show the proxy, so assume that it follows the settings.
+        servers.proxy.push(proxy_logs.iter().collect());
+        servers.others = api_logs.iter().collect();
+    }
+
+    let level = &servers.proxy[0];
+    if directives::is_off(level) {
+        let is_off = |key: &&str| setting(key).is_some_and(|value| value.trim() == "off");
+        return Err(NoLog::Off {
+            setting: SETTINGS.into_iter().find(is_off),
+        });
+    }
+    level
+        .iter()
+        .map(|log| examine(log, &servers, &conf, &is_readable))
+        .min_by_key(|log| Reverse(log.as_ref().ok().map(ChosenLog::rank)))
+        .unwrap_or(Err(NoLog::Off { setting: None }))
+}
+
+/// Checks a directive `access_log PATH [FORMAT [OPTION…]]`.
+fn examine(
+    log: &Directive,
+    servers: &Servers<'_>,
+    conf: &[Directive],
+    is_readable: impl Fn(&str) -> bool,
+) -> Result<ChosenLog, NoLog> {
+    let name = log.first().to_owned();
+    if name.starts_with("syslog:") {
+        return Err(NoLog::Syslog);
+    }
+    if name.contains('$') {
+        return Err(NoLog::VariablePath(name));
+    }
+    // nginx has one buffer for each file, whichever directive asks for it.
+    let writers = conf
+        .iter()
+        .filter(|other| other.name == "access_log" && other.first() == log.first())
+        .chain([log]);
+    if writers
+        .clone()
+        .any(|writer| find_option(writer, "gzip").is_some())
+    {
+        return Err(NoLog::Compressed(name));
+    }
+    if !is_readable(&name) {
+        return Err(NoLog::Unreadable(name));
+    }
+
+    let format_name = format_name_of(log);
+    let (format, format_problem) = match find_format(&format_name, conf) {
+        Some(format) if format.has_status => (format, None),
+        Some(format) => (format, Some(NoLog::NoStatus(format_name.clone()))),
+        None => {
+            let problem = NoLog::UnknownFormat(format_name.clone());
+            // Most formats begin like this one.
+            let guess = Format::combined().ok_or_else(|| problem.clone())?;
+            (guess, Some(problem))
+        }
+    };
+    let is_same = |other: &&Directive| other.args == log.args;
+    let is_bypassed = servers
+        .proxy
+        .iter()
+        .any(|level| directives::is_off(level) || !level.iter().any(is_same));
+    let siblings = servers.proxy[0].iter().filter(|other| !is_same(other));
+    let foreign_logs = servers
+        .others
+        .iter()
+        .map(|other| (other.first().to_owned(), format_name_of(other)));
+    Ok(ChosenLog {
+        name,
+        format_name,
+        fields: format.fields,
+        buffering: writers.map(Buffering::of).max().unwrap_or_default(),
+        condition: find_option(log, "if=").map(str::to_owned),
+        format_problem,
+        format,
+        is_bypassed,
+        siblings: siblings.map(|other| other.first().to_owned()).collect(),
+        foreign_logs: foreign_logs.collect(),
+        api_ports: servers.api_ports.clone(),
+        proxy_ports: servers.proxy_ports.clone(),
+    })
+}
+
+fn format_name_of(log: &Directive) -> String {
+    log.args.get(1).map_or(COMBINED, String::as_str).to_owned()
+}
+
+/// The rest of the option that begins with `prefix`.
+fn find_option<'a>(log: &'a Directive, prefix: &str) -> Option<&'a str> {
+    log.args
+        .iter()
+        .skip(2)
+        .find_map(|option| option.strip_prefix(prefix))
+}
+
+/// Parses a time of nginx, such as `500ms`, `5` or `1m30s`. Returns `None` for days and more.
+fn parse_duration_ms(mut text: &str) -> Option<u64> {
+    let mut total: u64 = 0;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+        let (unit, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_alphabetic).count());
+        let unit_ms: u64 = match unit {
+            "ms" => 1,
+            "s" | "" => 1_000,
+            "m" => 60_000,
+            "h" => 3_600_000,
+            _ => return None,
+        };
+        total = total.checked_add(unit_ms.checked_mul(number.parse().ok()?)?)?;
+        text = rest.trim_start();
+    }
+    Some(total)
+}

@@ -1,0 +1,126 @@
+//! Finds the `access_log` directives that apply to Kong's proxy.
+//!
+//! A *level* is the block `http`, a `server` in it, or a `location`. A level inherits the logs of
+//! the one around it only if it has no `access_log` of its own. `off` cancels its whole level.
+
+use crate::conf::nginx_conf::{self, Directive};
+
+/// The names of the servers for Kong's own APIs.
+pub const API_SERVERS: [&str; 3] = ["kong_admin", "kong_status", "kong_gui"];
+
+/// The `access_log` directives in effect at one place.
+pub(super) type Level<'a> = Vec<&'a Directive>;
+
+/// The logs of all HTTP servers.
+#[derive(Debug, Default)]
+pub(super) struct Servers<'a> {
+    /// Those of each location that proxies. The first one has the ordinary requests.
+    pub proxy: Vec<Level<'a>>,
+    /// Those of the other servers, such as the Admin API.
+    pub others: Level<'a>,
+    /// The ports of Kong's own APIs.
+    pub api_ports: Vec<u16>,
+    pub proxy_ports: Vec<u16>,
+}
+
+impl<'a> Servers<'a> {
+    /// `default` applies where no level has a log.
+    pub fn find(directives: &'a [Directive], default: &'a [Directive]) -> Self {
+        let mut servers = Self::default();
+        let Some((_, http)) = blocks(directives, "http").next() else {
+            return servers;
+        };
+        let http_logs = inherit(http, &default.iter().collect());
+        for (_, server) in blocks(http, "server") {
+            let logs = inherit(server, &http_logs);
+            if is_proxy(server) {
+                servers.add_proxy(server, &logs);
+            } else if !has_name(server, "kong") && !is_off(&logs) {
+                servers.others.extend(logs);
+            }
+            if API_SERVERS.iter().any(|name| has_name(server, name)) {
+                servers.api_ports.extend(list_ports(server));
+            } else if is_proxy(server) || has_name(server, "kong") {
+                servers.proxy_ports.extend(list_ports(server));
+            }
+        }
+        servers
+    }
+
+    fn add_proxy(&mut self, server: &'a [Directive], logs: &Level<'a>) {
+        let root = blocks(server, "location")
+            .find(|(head, _)| head.args == ["/"] || head.args == ["^~", "/"]);
+        self.proxy
+            .push(inherit(root.map_or(&[], |(_, body)| body), logs));
+        for (_, location) in blocks(server, "location") {
+            let mut targets = location.iter().map(Directive::first);
+            if targets.any(|target| target.contains("://kong_upstream")) {
+                self.proxy.push(inherit(location, logs));
+            }
+        }
+    }
+}
+
+pub(super) fn is_off(level: &[&Directive]) -> bool {
+    level.iter().any(|log| log.first() == "off")
+}
+
+/// The directives that the values of settings such as `proxy_access_log` stand for.
+pub(super) fn from_settings<'a>(values: impl IntoIterator<Item = &'a str>) -> Vec<Directive> {
+    values
+        .into_iter()
+        .flat_map(|value| nginx_conf::parse(&format!("access_log {value};")))
+        .filter(|directive| directive.name == "access_log" && !directive.args.is_empty())
+        .collect()
+}
+
+/// Whether a server runs Kong's proxy. A template may rename it, or keep its Lua code in a file.
+fn is_proxy(server: &[Directive]) -> bool {
+    let runs_kong = server.iter().any(|directive| {
+        directive.name.starts_with("access_by_lua")
+            && directive
+                .first()
+                .to_ascii_lowercase()
+                .contains("kong.access(")
+    });
+    let has_log = server
+        .iter()
+        .any(|directive| directive.name == "access_log");
+    runs_kong || (has_name(server, "kong") && has_log)
+}
+
+fn has_name(server: &[Directive], name: &str) -> bool {
+    children(server, "server_name").any(|(_, directive)| directive.first() == name)
+}
+
+fn list_ports(server: &[Directive]) -> impl Iterator<Item = u16> {
+    children(server, "listen")
+        .filter_map(|(_, listen)| listen.first().rsplit(':').next()?.parse().ok())
+}
+
+fn inherit<'a>(body: &'a [Directive], outer: &Level<'a>) -> Level<'a> {
+    let own: Level<'a> = children(body, "access_log").map(|(_, log)| log).collect();
+    if own.is_empty() { outer.clone() } else { own }
+}
+
+/// The directives called `name` directly in a block's `body`, each with its index.
+fn children<'a>(body: &'a [Directive], name: &str) -> impl Iterator<Item = (usize, &'a Directive)> {
+    body.iter().enumerate().filter(move |(_, directive)| {
+        directive.name == name && directive.context.len() == body[0].context.len()
+    })
+}
+
+/// The head and the body of each block called `name` directly in `body`.
+fn blocks<'a>(
+    body: &'a [Directive],
+    name: &str,
+) -> impl Iterator<Item = (&'a Directive, &'a [Directive])> {
+    children(body, name).map(|(index, head)| {
+        let following = &body[index + 1..];
+        let is_inside = |directive: &&Directive| directive.context.len() > head.context.len();
+        (
+            head,
+            &following[..following.iter().take_while(is_inside).count()],
+        )
+    })
+}

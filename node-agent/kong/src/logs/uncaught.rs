@@ -1,0 +1,314 @@
+//! Recognises the uncaught Lua errors of plugins in Kong's error log.
+//!
+//! Such an error is logged in one of two ways. In `access` and `configure`, Kong catches it and
+//! names the plugin. Elsewhere, OpenResty aborts the phase or timer, and the plugin follows from
+//! the stack.
+//!
+//! Clients choose parts of an entry, and plugins log what they like. So every pattern is anchored
+//! at the beginning of the entry, and a plugin is named only by Kong's own prefix, by the position
+//! (`FILE:LINE:`) before Lua's message, or by a stack frame. These are examples of the two ways:
+//!
+//! ```text
+//! [kong] init.lua:406 [my-auth] /…/kong/plugins/my-auth/handler.lua:2: boom
+//! failed to run log_by_lua*: /…/kong/plugins/my-auth/handler.lua:2: boom
+//! ```
+#![deny(clippy::disallowed_methods)]
+
+use kctl_agent_core::gateway::UncaughtError;
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_shared::traffic::SCRUBBED;
+
+use super::entry::{Entry, Level, LuaMessage, first_line};
+
+/// Longest text of an error, in characters.
+const MAX_CHARS: usize = 200;
+/// Shorter parts of a request are too likely to be ordinary words of a message.
+const MIN_SCRUBBED_BYTES: usize = 3;
+const PLUGINS_DIR: &str = "kong/plugins/";
+/// How a message of Kong 3's timer library begins.
+const TIMER_PREFIX: &str = "[lua] job.lua:";
+
+/// The lines of `kong/init.lua` that show in entries about plugins. They tell an error that Kong
+/// caught from text that a plugin logged.
+struct InitLines {
+    /// The line that logs an error of the access phase.
+    logs_error: u32,
+    /// The lines that call plugins in the other phases.
+    calls_plugins: [u32; 2],
+}
+
+impl InitLines {
+    fn of(kong: KongVersion) -> Option<Self> {
+        let (logs_error, calls_plugins) = match kong.major_minor() {
+            (2, 8) => (297, [316, 326]),
+            (3, 0) => (290, [322, 341]),
+            (3, 1) => (333, [292, 374]),
+            (3, 2) => (354, [313, 395]),
+            (3, 3) => (359, [318, 400]),
+            (3, 4) => (363, [322, 404]),
+            (3, 5 | 6) => (405, [340, 461]),
+            (3, 7 | 8) => (409, [344, 465]),
+            (3, 9) => (406, [341, 462]),
+            _ => return None,
+        };
+        Some(Self {
+            logs_error,
+            calls_plugins,
+        })
+    }
+}
+
+/// For a build of Kong whose lines are unknown: the line that logs errors is at least this far into
+/// `init.lua`. A plugin's own `init.lua` is rarely that long.
+const EARLIEST_ACCESS_LINE: u32 = 200;
+
+/// A Lua file of a plugin, with its path below a Lua root.
+#[derive(Clone, Debug)]
+pub struct Module {
+    pub plugin: String,
+    pub path: String,
+}
+
+impl Module {
+    /// Whether `path` is this file below some Lua root, or its end as Lua shortens it (`...`).
+    fn is_logged_as(&self, path: &str) -> bool {
+        path.strip_suffix(&self.path)
+            .is_some_and(|root| root.ends_with('/'))
+            || path
+                .strip_prefix("...")
+                .is_some_and(|end| self.path.ends_with(end))
+    }
+}
+
+/// The warning or error that a plugin logged with `kong.log`, if the entry is one.
+pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
+    if entry.level < Level::Warn {
+        return None;
+    }
+    let LuaMessage {
+        file, line, text, ..
+    } = entry.parse_kong_log()?;
+    let (plugin, text) = text.strip_prefix('[')?.split_once("] ")?;
+    let message = scrub_request_data(first_line(text), entry);
+    Some(UncaughtError {
+        pid: entry.pid,
+        plugin: printable(plugin),
+        file: printable(file),
+        line,
+        message,
+    })
+}
+
+/// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files
+/// outside a plugin's directory, and for long paths, of which Lua logs only the end.
+pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
+    if entry.level != Level::Error {
+        return None;
+    }
+    let (named_plugin, error) = match parse_caught_error(entry, kong) {
+        Some((plugin, error)) => (Some(plugin), error),
+        None => (None, parse_abort(entry.message)?),
+    };
+    let headline = first_line(error);
+    let raised_at = parse_position(headline);
+    // Kong's own error about a plugin server is no fault in a plugin's code.
+    if raised_at.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
+        return None;
+    }
+
+    // Plugins call each other's modules. Kong called the outermost one, so the error is that
+    // plugin's.
+    let frames = plugin_frames(error, named_plugin, modules);
+    let plugin = match named_plugin.or(frames.last().map(|frame| frame.plugin)) {
+        Some(plugin) => plugin,
+        // A timer's entry has no stack, so its error is reported without a plugin.
+        None if entry.message.starts_with(TIMER_PREFIX) => "",
+        None => return None,
+    };
+
+    // Point to the plugin's innermost frame, or else to the library that raised the error.
+    let (file, line) = match frames.iter().find(|frame| frame.plugin == plugin) {
+        Some(frame) => (frame.file, frame.line),
+        None => raised_at.map_or(("", 0), |at| (strip_lua_root(at.path), at.line)),
+    };
+
+    let message = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
+    Some(UncaughtError {
+        pid: entry.pid,
+        plugin: plugin.into(),
+        file: printable(file),
+        line,
+        message,
+    })
+}
+
+/// A stack frame in a file of a plugin.
+struct PluginFrame<'a> {
+    plugin: &'a str,
+    file: &'a str,
+    line: u32,
+}
+
+/// The position of `error` and the frames of its stack, as far as they are in plugins; innermost
+/// first.
+fn plugin_frames<'a>(
+    error: &'a str,
+    named_plugin: Option<&str>,
+    modules: &'a [Module],
+) -> Vec<PluginFrame<'a>> {
+    let stack = error
+        .rsplit_once("\nstack traceback:")
+        .map_or("", |(_, stack)| stack);
+    let stack_lines = stack.lines().filter_map(|line| line.strip_prefix('\t'));
+    std::iter::once(first_line(error))
+        .chain(stack_lines)
+        .filter_map(|text| {
+            let Position { path, line, .. } = parse_position(text)?;
+            let (plugin, file) = find_owner(path, named_plugin, modules)?;
+            Some(PluginFrame { plugin, file, line })
+        })
+        .collect()
+}
+
+/// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
+fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
+    let LuaMessage {
+        file, line, text, ..
+    } = entry.parse_kong_log()?;
+    if file == "plugins_iterator.lua" {
+        let (plugin, error) = text
+            .strip_prefix("failed to execute plugin '")?
+            .split_once(":configure (")?;
+        return Some((plugin, error.trim_end().strip_suffix(')').unwrap_or(error)));
+    }
+
+    if file != "init.lua" {
+        return None;
+    }
+    let (plugin, error) = text.strip_prefix('[')?.split_once("] ")?;
+    was_caught_by_kong(error, line, kong).then_some((plugin, error))
+}
+
+/// Whether `error` is one that a plugin raised and Kong caught, rather than text that the plugin
+/// logged. `line` is the line of `init.lua` that the entry names.
+///
+/// If a plugin ends with the tail call `return kong.log.err(…)`, its entry names `init.lua` too,
+/// but with the line that calls plugins. Other builds of Kong have other lines, so an entry with an
+/// unknown line counts if its text looks like a Lua error.
+fn was_caught_by_kong(error: &str, line: u32, kong: KongVersion) -> bool {
+    if let Some(known_lines) = InitLines::of(kong) {
+        if line == known_lines.logs_error {
+            return true;
+        }
+        if known_lines.calls_plugins.contains(&line) {
+            return false;
+        }
+    }
+
+    // nginx appends these words in the phases after `access`, in which Kong catches no errors.
+    let is_later_phase = [" while logging request", " from upstream", " to client"]
+        .iter()
+        .any(|ending| error.ends_with(ending));
+    let looks_like_lua_error = parse_position(error).is_some();
+    line >= EARLIEST_ACCESS_LINE && looks_like_lua_error && !is_later_phase
+}
+
+/// The error that ended a phase, a thread or a timer.
+fn parse_abort(text: &str) -> Option<&str> {
+    if let Some(rest) = text.strip_prefix("failed to run ") {
+        return rest.split_once("_by_lua*: ").map(|(_, error)| error);
+    }
+    if let Some(rest) = text.strip_prefix(TIMER_PREFIX) {
+        let (_, timer) = rest.split_once("(): [timer-ng] failed to run timer ")?;
+        return timer.split_once(": ").map(|(_, error)| error);
+    }
+    let rest = ["lua entry thread aborted: ", "lua user thread aborted: "]
+        .iter()
+        .find_map(|prefix| text.strip_prefix(prefix))?;
+    rest.split_once(": ").map(|(_, error)| error)
+}
+
+#[derive(Clone, Copy)]
+struct Position<'a> {
+    path: &'a str,
+    line: u32,
+    rest: &'a str,
+}
+
+/// Splits `path.lua:12: rest`.
+fn parse_position(text: &str) -> Option<Position<'_>> {
+    let (path, rest) = text.split_once(':')?;
+    let (line, rest) = rest.split_once(':')?;
+    let is_path = path.ends_with(".lua") && (path.starts_with(['/', '.']) || !path.contains(' '));
+    is_path.then_some(Position {
+        path,
+        line: line.parse().ok()?,
+        rest: rest.trim_start(),
+    })
+}
+
+/// The plugin that has this file, and the file's path below its Lua root. Of several,
+/// `named_plugin` wins.
+fn find_owner<'a>(
+    path: &'a str,
+    named_plugin: Option<&str>,
+    modules: &'a [Module],
+) -> Option<(&'a str, &'a str)> {
+    if let Some(at) = path.rfind(PLUGINS_DIR) {
+        let (plugin, _) = path[at + PLUGINS_DIR.len()..].split_once('/')?;
+        return Some((plugin, &path[at..]));
+    }
+
+    let candidates: Vec<&Module> = modules
+        .iter()
+        .filter(|module| module.is_logged_as(path))
+        .collect();
+    let of_named_plugin = candidates
+        .iter()
+        .find(|module| Some(module.plugin.as_str()) == named_plugin);
+    let module = of_named_plugin.or(candidates.first()).copied()?;
+    Some((&module.plugin, &module.path))
+}
+
+/// The path of a library without its Lua root, which differs between nodes.
+fn strip_lua_root(path: &str) -> &str {
+    ["/kong/", "/resty/"]
+        .iter()
+        .find_map(|top| path.rfind(top))
+        .map_or(path, |at| &path[at + 1..])
+}
+
+/// Removes the parts of the request that the entry reveals: path, query and host.
+fn scrub_request_data(message: &str, entry: &Entry<'_>) -> String {
+    let target = entry
+        .field("request")
+        .and_then(|line| line.split(' ').nth(1))
+        .unwrap_or_default();
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let values = query
+        .split('&')
+        .filter_map(|pair| Some(pair.split_once('=')?.1));
+
+    let mut message = message.to_owned();
+    for data in [target, path, query]
+        .into_iter()
+        .chain(values)
+        .chain(entry.field("host"))
+    {
+        let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
+        if decoded.len() >= MIN_SCRUBBED_BYTES {
+            message = message.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
+        }
+    }
+    printable(message.trim())
+}
+
+fn printable(text: &str) -> String {
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_CHARS)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! Finds the command that starts Kong: in its systemd unit, or among the processes above a Kong in
+//! the foreground. A `kong start` from a shell leaves no trace.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::path::{Path, PathBuf};
+
+use kctl_host::guarded;
+
+use super::unit::Unit;
+use super::{ProcessTree, working_directory};
+use crate::process;
+
+/// Kong's option for a custom nginx template.
+pub const TEMPLATE_OPTION: &str = "--nginx-conf";
+/// A program that starts Kong can copy the pid file here, to state that it set no `KONG_…`
+/// variables.
+const PLAIN_START: &str = "pids/plain-start.pid";
+
+fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
+    let mut commands = Unit::of(prefix, tree)
+        .map(|unit| unit.commands())
+        .unwrap_or_default();
+    if let Some(tree) = tree {
+        commands.extend(process::ancestor_commands(tree.master.pid));
+    }
+    commands
+}
+
+/// The custom nginx template that Kong is started with, if its command is visible.
+pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
+    let commands = commands(prefix, tree);
+    let templates = commands.iter().filter_map(|words| template_in(words));
+    templates
+        .map(|path| working_directory::of(prefix).join(path))
+        .find(|path| path.is_file())
+}
+
+/// Reads `--nginx-conf PATH` or `--nginx-conf=PATH`.
+fn template_in(words: &[String]) -> Option<&str> {
+    let path = words.iter().enumerate().find_map(|(at, word)| {
+        match word.strip_prefix(TEMPLATE_OPTION)? {
+            "" => words.get(at + 1).map(String::as_str),
+            joined => joined.strip_prefix('='),
+        }
+    });
+    path.map(|path| path.trim_matches(['"', '\'', ';']))
+}
+
+/// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between
+/// may set its own.
+pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
+    let runs_kong = |words: &Vec<String>| {
+        let program = words.first().and_then(|path| path.rsplit('/').next());
+        matches!(program, Some("kong" | "nginx"))
+    };
+    let plain_start_pid = guarded::read_to_string(prefix.join(PLAIN_START))
+        .ok()
+        .and_then(|pid| pid.trim().parse().ok());
+    tree.is_some_and(|tree| plain_start_pid == Some(tree.master.pid))
+        || commands(prefix, tree).iter().any(runs_kong)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_template_is_found_in_each_spelling() {
+        for (line, found) in [
+            ("kong start --nginx-conf /etc/t -c k", Some("/etc/t")),
+            ("kong start --nginx-conf-flags a --nginx-conf=t", Some("t")),
+            (
+                "sh -c kong prepare --nginx-conf '/etc/t'; nginx",
+                Some("/etc/t"),
+            ),
+            ("kong start --nginx-conf", None),
+            ("kong start", None),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(template_in(&words), found, "{line}");
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Lets a scratch Kong use the node's own nginx configuration: a custom template, or files that
+//! kong.conf includes.
+//!
+//! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the
+//! running Kong, which a second one must not touch. So [`isolate`] inlines all includes, and
+//! rewrites or deletes each such directive.
+//!
+//! Kong's user can include any file, so call this module with Kong's rights.
+//!
+//! A *scratch Kong* is a second Kong in a temporary prefix, which tests a change before the running
+//! Kong gets it.
+
+use std::path::{Component, Path, PathBuf};
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_host::rights::Rights;
+
+use super::listeners::Entrance;
+use crate::conf::nginx_conf::includes::{MAX_DEPTH, expand_glob};
+use crate::conf::nginx_conf::{self, Directive};
+use crate::conf::rendered::{self, MAIN};
+
+/// Endings of the directives whose first argument is a file that nginx reads.
+const FILE_DIRECTIVES: [&str; 7] = [
+    "include",
+    "load_module",
+    "_file",
+    "_certificate",
+    "_key",
+    "_dhparam",
+    "_crl",
+];
+/// Directives that a modern Kong needs to run without a database.
+const LMDB_DIRECTIVES: [(&str, &str); 2] = [
+    ("lmdb_environment_path", "dbless.lmdb"),
+    ("lmdb_map_size", "128m"),
+];
+
+/// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx
+/// looks for them in a scratch prefix too.
+pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut to_visit = vec![(prefix.join(MAIN), 0)];
+    while let Some((file, depth)) = to_visit.pop() {
+        for directive in nginx_conf::parse(&read(&file)) {
+            let name = directive.name.as_str();
+            let path = directive.first();
+            if !FILE_DIRECTIVES.iter().any(|ending| name.ends_with(ending)) {
+                continue;
+            }
+
+            let files = expand_glob(&prefix.join(path));
+            let is_inside = Path::new(path)
+                .components()
+                .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
+            if is_inside && !rendered::is_rendered_by_kong(path) {
+                found.extend(
+                    files
+                        .iter()
+                        .filter_map(|file| Some(file.strip_prefix(prefix).ok()?.to_owned())),
+                );
+            }
+            if name == "include" && depth < MAX_DEPTH {
+                to_visit.extend(files.into_iter().map(|file| (file, depth + 1)));
+            }
+        }
+    }
+    found
+}
+
+fn read(path: &Path) -> String {
+    String::from_utf8_lossy(&Rights::own().read(path).unwrap_or_default()).into_owned()
+}
+
+/// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only
+/// there. It listens on `entrance`, and otherwise only on unix sockets in that prefix.
+pub fn isolate(scratch: &Path, entrance: &Entrance, dialect: &Dialect) -> String {
+    let mut isolation = Isolation {
+        scratch,
+        entrance,
+        allocated_paths: 0,
+    };
+    let text = isolation.rewrite_file(&scratch.join(MAIN), 0);
+    add_dbless_directives(text, &read(&scratch.join("nginx-kong.conf")), dialect)
+}
+
+/// Adds the directives that a Kong without a database needs, which a custom template may lack.
+/// `default_http` is the text that Kong's own template gives for the `http` block.
+fn add_dbless_directives(mut text: String, default_http: &str, dialect: &Dialect) -> String {
+    let directives = nginx_conf::parse(&text);
+
+    if let Some(http) = directives.iter().find(|directive| directive.name == "http") {
+        let missing_dicts: String = nginx_conf::parse(default_http)
+            .into_iter()
+            .filter(|directive| directive.name == "lua_shared_dict")
+            .filter(|dict| dict.first().starts_with("kong_"))
+            .filter(|dict| !has_shared_dict(&directives, dict.first()))
+            .map(|dict| &default_http[dict.span])
+            .collect();
+        // The span of a block ends after its opening brace.
+        text.insert_str(http.span.end, &missing_dicts);
+    }
+
+    if dialect.is_3_or_later() {
+        for (name, value) in LMDB_DIRECTIVES {
+            if directives.iter().all(|directive| directive.name != name) {
+                text.push_str(&format!("{name} {value};\n"));
+            }
+        }
+    }
+    text
+}
+
+fn has_shared_dict(directives: &[Directive], name: &str) -> bool {
+    directives.iter().any(|directive| {
+        directive.name == "lua_shared_dict"
+            && directive.first() == name
+            && directive.context == ["http"]
+    })
+}
+
+/// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port,
+/// file or peer of the running one.
+pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
+    let Some((_, name)) = key
+        .strip_prefix("nginx_")
+        .and_then(|rest| rest.split_once('_'))
+    else {
+        return false;
+    };
+    nginx_conf::parse(&format!("{name} {value};"))
+        .iter()
+        .any(|directive| names_external_resource(&directive.name))
+}
+
+/// Whether a directive can make nginx use a port, file or program outside its prefix, even if no
+/// request arrives. Modules add their own directives, so this also guesses from parts of the name.
+fn names_external_resource(directive: &str) -> bool {
+    let is_known = matches!(
+        directive,
+        "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
+    );
+    let names_directory = directive.ends_with("_cache_path") || directive.ends_with("_temp_path");
+    let ends_with_resource = matches!(
+        directive.rsplit('_').next(),
+        Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url")
+    );
+    is_known || names_directory || ends_with_resource || directive.starts_with("exec_")
+}
+
+/// What to do with one directive.
+enum Rewrite {
+    Keep,
+    Delete,
+    Replace(String),
+}
+
+/// The state of one run of [`isolate`].
+struct Isolation<'a> {
+    scratch: &'a Path,
+    entrance: &'a Entrance,
+    /// Number of sockets and directories that were moved into the scratch prefix.
+    allocated_paths: usize,
+}
+
+impl Isolation<'_> {
+    /// The file's text with its includes inlined and its directives rewritten.
+    fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
+        let mut text = if depth <= MAX_DEPTH {
+            read(path)
+        } else {
+            String::new()
+        };
+        // Go backwards, so that a replacement does not move the spans that are still to do.
+        for directive in nginx_conf::parse(&text).into_iter().rev() {
+            let is_block = text[directive.span.clone()].ends_with('{');
+            match self.rewrite_directive(&directive, is_block, depth) {
+                Rewrite::Keep => {}
+                Rewrite::Delete => text.replace_range(directive.span, ""),
+                Rewrite::Replace(new_text) => text.replace_range(directive.span, &new_text),
+            }
+        }
+        text + "\n"
+    }
+
+    /// Decides how `directive` must change, so that it touches nothing of the running Kong.
+    fn rewrite_directive(
+        &mut self,
+        directive: &Directive,
+        is_block: bool,
+        depth: usize,
+    ) -> Rewrite {
+        let name = directive.name.as_str();
+        let set_value = |value: &str| Rewrite::Replace(format!("{name} {value};"));
+        match name {
+            "include" => Rewrite::Replace(self.inline_include(directive.first(), depth)),
+            // A server whose `listen` is deleted would open port 80, so each gets a unix socket.
+            "server" if directive.args.is_empty() => {
+                Rewrite::Replace(format!("server {{ listen unix:{};", self.allocate_path()))
+            }
+            // With arguments, it is a member of an `upstream`.
+            "server" => Rewrite::Keep,
+            "listen" => self.rewrite_listen(directive),
+            "pid" => set_value("pids/nginx.pid"),
+            "daemon" | "master_process" => set_value("on"),
+            "worker_processes" => set_value("1"),
+            "error_log" => set_value("logs/error.log notice"),
+            "access_log" => set_value("off"),
+            "lmdb_environment_path" => set_value("dbless.lmdb"),
+            _ if name.ends_with("_cache_path") || name.ends_with("_temp_path") => {
+                let path = self.allocate_path();
+                match directive.args.get(1..) {
+                    Some(options) => set_value(&format!("{path} {}", options.join(" "))),
+                    None => Rewrite::Keep,
+                }
+            }
+            // Delete any other directive that names a file or a peer. The head of a block stays,
+            // because its closing brace does.
+            _ if names_external_resource(name) && has_path_or_address(directive) && !is_block => {
+                Rewrite::Delete
+            }
+            _ => Rewrite::Keep,
+        }
+    }
+
+    fn inline_include(&mut self, pattern: &str, depth: usize) -> String {
+        // A template may name Kong's own files by their path in the real prefix.
+        let scratch_copy = pattern
+            .rsplit('/')
+            .next()
+            .filter(|name| rendered::is_rendered_by_kong(name))
+            .map(|name| self.scratch.join(name))
+            .filter(|path| path.is_file());
+        let pattern = scratch_copy.unwrap_or_else(|| self.scratch.join(pattern));
+        expand_glob(&pattern)
+            .iter()
+            .map(|file| self.rewrite_file(file, depth + 1))
+            .collect()
+    }
+
+    /// Guards the scratch Kong's HTTP listeners with the secret, and deletes those of the node.
+    fn rewrite_listen(&self, directive: &Directive) -> Rewrite {
+        let address = directive.first();
+        let is_own_socket =
+            Path::new(address.trim_start_matches("unix:")).starts_with(self.scratch);
+        match self.entrance {
+            Entrance::Ports(listeners, secret) if listeners.is_http(address) => {
+                let args = directive.args.join(" ");
+                Rewrite::Replace(format!("listen {args}; {}", secret.directive()))
+            }
+            // The stream listener has no headers for a secret, but it has no routes either.
+            Entrance::Ports(listeners, _) if address == listeners.stream => Rewrite::Keep,
+            _ if is_own_socket || address == self.entrance.address() => Rewrite::Keep,
+            _ => Rewrite::Delete,
+        }
+    }
+
+    /// A new path in the scratch prefix, for a socket or a directory.
+    fn allocate_path(&mut self) -> String {
+        self.allocated_paths += 1;
+        format!("{}/moved{}", self.scratch.display(), self.allocated_paths)
+    }
+}
+
+fn has_path_or_address(directive: &Directive) -> bool {
+    directive
+        .args
+        .iter()
+        .any(|arg| arg.contains(['/', ':', '.']))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::admin_api::secret::Secret;
+    use crate::scratch::listeners::Listeners;
+
+    #[test]
+    fn ports_logs_and_caches_of_the_running_kong_are_left_alone() {
+        let prefix = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(prefix.path().join(name), text).unwrap();
+        fs::create_dir(prefix.path().join("conf.d")).unwrap();
+        // `/real` and the port 9000 are the running Kong's. The port 7 is the scratch Admin API's.
+        write(
+            MAIN,
+            "pid /real/pid; daemon off; http { include /real/nginx-kong.conf; \
+             include conf.d/*.conf; }",
+        );
+        write("nginx-kong.conf", "server { listen 127.0.0.1:7; }");
+        write(
+            "conf.d/mine.conf",
+            "lua_shared_dict mine 1m; lua_capture_error_log 1m; \
+             proxy_cache_path /real/cache keys_zone=z:1m;\nvhost_traffic_status_dump /real/dump; \
+             server { listen 9000 reuseport; access_log /real/log; } # end",
+        );
+
+        let secret = Secret::generate();
+        let text = isolate(
+            prefix.path(),
+            &Entrance::Ports(Listeners::on_ports([7, 8, 9, 10]), secret.clone()),
+            &Dialect::default(),
+        );
+        assert!(
+            text.contains(&format!(":7; {}", secret.directive())),
+            "{text}"
+        );
+        for gone in ["/real", "9000", "daemon off"] {
+            assert!(!text.contains(gone), "{gone}: {text}");
+        }
+        for kept in [
+            "listen 127.0.0.1:7;",
+            "lua_shared_dict mine 1m;",
+            "error_log 1m;",
+            "keys_zone=z:1m;",
+        ] {
+            assert!(text.contains(kept), "{kept}: {text}");
+        }
+        assert_eq!(
+            find_user_files(prefix.path()),
+            [Path::new("conf.d/mine.conf")]
+        );
+    }
+
+    #[test]
+    fn a_template_for_a_database_gets_what_kong_needs_without_one() {
+        let default_http = "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; \
+            lua_shared_dict mine 1m;";
+        let text = add_dbless_directives(
+            "http { lua_shared_dict kong_locks 1m; }\n".into(),
+            default_http,
+            &Dialect::default(),
+        );
+        assert_eq!(
+            text,
+            "http {lua_shared_dict kong_db_cache_2 1m; lua_shared_dict kong_locks 1m; }\n\
+             lmdb_environment_path dbless.lmdb;\nlmdb_map_size 128m;\n"
+        );
+        assert_eq!(
+            add_dbless_directives(text.clone(), default_http, &Dialect::default()),
+            text
+        );
+    }
+
+    #[test]
+    fn settings_for_nginx_are_isolated_like_a_template() {
+        assert!(is_needed_for_setting(
+            "nginx_http_proxy_cache_path",
+            "/cache keys_zone=z:1m"
+        ));
+        assert!(is_needed_for_setting("nginx_admin_listen", "9001"));
+        assert!(is_needed_for_setting(
+            "nginx_http_lua_shared_dict",
+            "a 1m; access_log /log"
+        ));
+        assert!(!is_needed_for_setting("nginx_http_lua_shared_dict", "a 1m"));
+        assert!(!is_needed_for_setting("nginx_user", "kong"));
+    }
+}

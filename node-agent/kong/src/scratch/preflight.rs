@@ -1,0 +1,207 @@
+//! The preflight: tests that a list of plugins loads, with the node's own Kong and settings, in a
+//! temporary (*scratch*) prefix. It also tests that new releases accept their existing
+//! configurations. The running Kong does not change.
+//!
+//! There are two checks:
+//!
+//! - The *parse check* (`parse.rs`) runs `kong config parse`, which loads every handler and schema
+//!   in about a second. It can be wrong in both directions: it accepts what Kong's real init
+//!   rejects (timers, sockets), and rejects what init accepts (`kong.db`, `ngx.sleep`). For a
+//!   missing plugin, its message is useless. But only this check reads the declarative file.
+//! - The *boot check* (`boot.rs`) starts a Kong for a moment. It is reliable, but needs memory and,
+//!   with Kong Enterprise, a licence.
+//!
+//! This file has the inputs and the entry points. `decision.rs` decides which checks run, and
+//! combines their results.
+
+mod boot;
+mod decision;
+mod existing_configs;
+mod parse;
+
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, PreflightCheck};
+
+pub use self::existing_configs::{ExistingConfigs, HiddenFields};
+use super::settings::Settings;
+use crate::entities::schemas::SchemaStore;
+use crate::environment::Environment;
+use crate::installation::cli::Cli;
+
+const MIB: u64 = 1 << 20;
+
+/// Bytes that a scratch Kong and the command that starts it take at their peak.
+pub const SCRATCH_KONG_MEMORY: u64 = 160 * MIB;
+
+/// How thoroughly a list that passed was checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checked {
+    pub check: PreflightCheck,
+    /// Says why a required boot check could not run.
+    warning: Option<Failure>,
+}
+
+impl Checked {
+    const BOOTED: Self = Self {
+        check: PreflightCheck::Booted,
+        warning: None,
+    };
+    const PARSED: Self = Self {
+        check: PreflightCheck::Parsed,
+        warning: None,
+    };
+
+    /// The warning about skipped checks, if there were any.
+    pub fn into_warning(self) -> Option<Failure> {
+        self.warning
+    }
+}
+
+/// Whether the test itself failed, which says nothing about the plugins.
+pub fn is_inconclusive(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::NO_PREFLIGHT
+            | Code::SCRATCH_UNLICENSED
+            | Code::SCRATCH_FAILED
+            | Code::DISK_FULL
+            | Code::WRONG_USER
+            | Code::CONF_UNREADABLE
+            | Code::EFFECTIVE_CONFIG_DIFFERS
+            | Code::KONG_HANGS
+            | Code::ADMIN_API_UNREACHABLE
+    )
+}
+
+/// Whether the plugins load, and only their configurations were rejected.
+pub fn is_about_configs(code: &Code) -> bool {
+    matches!(code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID)
+}
+
+/// The inputs of a preflight, apart from the kong.conf to test.
+#[derive(Debug)]
+pub struct PreflightRunner<'a> {
+    pub cli: &'a Cli,
+    /// The prefix of the node's Kong. Scratch prefixes are named after it.
+    pub prefix: &'a Path,
+    /// The node's settings that are not in kong.conf, as `KONG_*` variables.
+    pub environment: &'a Environment,
+    /// How strict the test is. [`Preflight::Boot`] requires the boot check, and also that every
+    /// plugin's `init_worker` succeeds in it.
+    pub mode: Preflight,
+    /// Requires the boot check without making the test stricter: the mode [`Preflight::Parse`]
+    /// still tolerates a failing `init_worker`.
+    pub always_boot: bool,
+    /// The time limit for each of Kong's commands, and for its first answer.
+    pub timeout: Duration,
+    /// Bytes that must be free to start a Kong.
+    pub required_memory: u64,
+    pub dialect: Dialect,
+    /// The working directory of the node's Kong, in which relative paths start.
+    pub working_dir: &'a Path,
+    /// The declarative file of a node without a database.
+    pub declarative_file: Option<&'a Path>,
+    /// The text that the declarative file gets before the reload, if it changes.
+    pub new_declarative_text: Option<&'a str>,
+    /// The boot check saves the schemas of these releases in this store.
+    pub save_schemas: Option<(&'a SchemaStore, &'a WantedPlugins)>,
+    /// Configurations of the plugins that are being upgraded, to check against their new schemas.
+    pub existing_configs: &'a [ExistingConfigs],
+}
+
+impl PreflightRunner<'_> {
+    /// Tests the kong.conf `edited`. If it fails, also tests the `current` one, so that a change
+    /// is not blamed for a node that was broken before.
+    ///
+    /// # Errors
+    /// `NODE_ALREADY_BROKEN` if both fail, and otherwise the failure of `edited`.
+    pub async fn test_change(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
+        let failure = match self.test_conf(edited).await {
+            Ok(checked) => return Ok(checked),
+            Err(failure) => failure,
+        };
+        if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
+            return Err(failure);
+        }
+
+        if edited != current
+            && let Some(existing_failure) = self.find_existing_failure(current).await
+        {
+            let message = format!(
+                "the node's present plugins do not load either: {}",
+                existing_failure.message
+            );
+            return Err(Failure::new(Code::NODE_ALREADY_BROKEN, message));
+        }
+        Err(failure)
+    }
+
+    /// A quicker test for self-contained releases. It skips bundled plugins and the system's
+    /// authorities, which take most of a start. Returns `None` if [`Self::test_change`] has to
+    /// decide.
+    pub async fn test_without_bundled_plugins(
+        &self,
+        conf: &[u8],
+        wanted: &WantedPlugins,
+    ) -> Option<Result<Checked, Failure>> {
+        // Kong would reject the bundled plugins' entities in the node's file or database.
+        if self.declarative_file.is_some()
+            || self.dialect.preflight_support == PreflightSupport::BootOnDatabase
+        {
+            return None;
+        }
+        // A managed plugin may replace a bundled one.
+        let kept = wanted.listed.keys().map(ToString::to_string).collect();
+        let settings = Settings::new(self, conf)
+            .ok()?
+            .with_fewer_bundled_plugins(kept)?
+            .without_system_authorities();
+        match self.run_checks(&settings).await {
+            Err(failure) if failure.code != Code::KONG_HANGS => None,
+            result => Some(result),
+        }
+    }
+
+    /// Returns Kong's error if it is certain that the node's `current` kong.conf does not load.
+    pub async fn find_existing_failure(&self, current: &[u8]) -> Option<Failure> {
+        let without_new_releases = Self {
+            new_declarative_text: None,
+            save_schemas: None,
+            dialect: self.dialect.clone(),
+            ..*self
+        };
+        let result = without_new_releases.test_conf(current).await;
+        result
+            .err()
+            .filter(|failure| !is_inconclusive(&failure.code))
+    }
+
+    /// Tests that Kong loads the plugins of `conf`, the text of a kong.conf.
+    ///
+    /// # Errors
+    /// Kong's message with a code that names the cause, or a code that [`is_inconclusive`].
+    pub async fn test_conf(&self, conf: &[u8]) -> Result<Checked, Failure> {
+        let settings = Settings::new(self, conf)?;
+        if self.dialect.preflight_support == PreflightSupport::BootOnDatabase {
+            // This Kong is too old to have `kong config parse`.
+            self.boot(&settings).await?;
+            return Ok(Checked::BOOTED);
+        }
+
+        self.run_checks(&settings).await
+    }
+
+    /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
+    pub(super) fn cli_without_variables(&self) -> Cli {
+        Cli {
+            variables: Environment::new(),
+            ..self.cli.clone()
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The boot check: starts a scratch Kong with a list of plugins, examines it, and kills it.
+//!
+//! A *scratch Kong* is a second Kong in a temporary prefix, beside the node's running one.
+//!
+//! 1. Choose free ports, and a secret that closes them to other local users.
+//! 2. Start Kong, and wait for the Admin API.
+//! 3. Read the error log, save the plugins' schemas, and validate the existing configurations.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use tokio::time::Instant;
+
+use super::PreflightRunner;
+use crate::admin_api::AdminApi;
+use crate::admin_api::listen::Endpoint;
+use crate::admin_api::secret::Secret;
+use crate::logs::error_log::LoggedError;
+use crate::logs::kong_messages::quote;
+use crate::logs::load_errors::{find_init_failure, find_runtime_error};
+use crate::process::ProcessTree;
+use crate::scratch::Scratch;
+use crate::scratch::kong::ScratchKong;
+use crate::scratch::listeners::{Entrance, Listeners};
+use crate::scratch::settings::Settings;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A port that was free may be taken a moment later, so a start is retried with other ports.
+const MAX_ATTEMPTS: usize = 3;
+
+impl PreflightRunner<'_> {
+    /// Runs the boot check. No process of the scratch Kong is left afterwards.
+    pub(super) async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
+        let mut attempt = 1;
+        loop {
+            let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
+            let result = self.boot_in(&scratch, settings).await;
+            scratch.stop().await;
+
+            match result {
+                Err(failure) if is_port_clash(&failure) && attempt < MAX_ATTEMPTS => attempt += 1,
+                result => return result,
+            }
+        }
+    }
+
+    async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
+        let listeners = Listeners::on_free_ports()?;
+        let secret = Secret::generate();
+        let mut config = settings.for_boot(&listeners);
+        if self.dialect.can_inject_directives() {
+            for server in ["admin", "status", "proxy"] {
+                let (key, value) = secret.setting(server);
+                config.set(&key, value);
+            }
+        }
+        let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
+        let api = AdminApi::new(endpoint, self.timeout).with_secret(secret.clone());
+
+        let mut kong = ScratchKong::new(self, scratch, config, Entrance::Ports(listeners, secret))?;
+        kong.prepare(settings).await?;
+        let no_seal = None;
+        kong.start(no_seal).await?;
+
+        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.timeout).await;
+        let logged_errors = kong.read_error_log();
+        let init_failure = find_init_failure(&logged_errors);
+        if let Err(failure) = first_answer {
+            return Err(
+                init_failure.unwrap_or_else(|| explain_api_failure(failure, &logged_errors))
+            );
+        }
+
+        if let Some((schema_store, plugins)) = self.save_schemas {
+            schema_store.learn(&api, plugins).await;
+        }
+        let validation = self.validate_existing_configs(&api).await;
+        // A rejected configuration is reported first. The caller may tolerate a failed
+        // `init_worker`, and would then never learn of the configuration.
+        if let Err(failure) = &validation
+            && failure.code == Code::CONFIG_BREAKS
+        {
+            return validation;
+        }
+        match init_failure {
+            Some(failure) => Err(failure),
+            None => validation,
+        }
+    }
+
+    async fn validate_existing_configs(&self, api: &AdminApi) -> Result<(), Failure> {
+        try_join_all(
+            self.existing_configs
+                .iter()
+                .map(|configs| configs.validate(api)),
+        )
+        .await?;
+        Ok(())
+    }
+}
+
+/// Waits for the first answer of the Kong in `prefix`.
+#[expect(clippy::disallowed_methods, reason = "it reads the clock")]
+async fn wait_for_admin_api(
+    api: &AdminApi,
+    prefix: &Path,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match api.root().await {
+            Ok(_) => return Ok(()),
+            // A refusal also shows that the workers run.
+            Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
+            Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
+            Err(failure) => return Err(failure),
+        }
+
+        if ProcessTree::of(prefix).is_none() {
+            let message = "Kong exited without a message while it loaded this list; \
+                a plugin may call os.exit";
+            return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
+        }
+        if Instant::now() > deadline {
+            let message =
+                format!("the scratch Kong did not answer within {timeout:?} and was stopped");
+            return Err(Failure::new(Code::KONG_HANGS, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Replaces a failure of the Admin API with the Lua error that caused it, if Kong logged one.
+fn explain_api_failure(failure: Failure, logged_errors: &[LoggedError]) -> Failure {
+    match find_runtime_error(logged_errors) {
+        Some(message) if failure.code != Code::KONG_HANGS => {
+            Failure::new(Code::ADMIN_API_BROKEN, quote(&message))
+        }
+        _ => failure,
+    }
+}
+
+fn is_port_clash(failure: &Failure) -> bool {
+    failure.message.contains("Address already in use")
+}

@@ -1,0 +1,184 @@
+//! Runs the two checks of a preflight, and decides whether the list of plugins passes.
+//!
+//! The *parse check* runs `kong config parse`. The *boot check* starts a temporary Kong, which is
+//! more reliable, but needs memory and perhaps a licence. The first rule that applies decides:
+//!
+//! 1. The parse check rejects the node's declarative file: the list fails. If the reason is only a
+//!    missing licence, rule 3 applies instead.
+//! 2. The parse check passes, and no boot check is required: the list passes.
+//! 3. Memory or a licence is missing: the parse check decides, and the result says so.
+//! 4. The boot check decides. Only the mode `parse` tolerates a failing `init_worker`.
+//!
+//! To save time, a required boot check may run before or beside the parse check ([`CheckOrder`]).
+
+use kctl_agent_core::gateway::Preflight;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::parse::ParseOutcome;
+use super::{Checked, MIB, PreflightRunner};
+use crate::logs::kong_messages;
+use crate::scratch::memory;
+use crate::scratch::settings::Settings;
+
+/// The order in which the two checks run.
+enum CheckOrder {
+    /// The boot check follows if it is required, or if the parse check fails.
+    ParseFirst,
+    /// The boot check is required anyway. The parse check only follows a failed start.
+    BootFirst,
+    /// Both are required, and there is memory for both.
+    Concurrent,
+}
+
+/// The state of the boot check when the parse check has ended.
+enum BootCheck {
+    NotRunYet,
+    Finished(Result<(), Failure>),
+}
+
+impl PreflightRunner<'_> {
+    /// Runs the checks in the quickest order, and returns the verdict.
+    pub(super) async fn run_checks(&self, settings: &Settings) -> Result<Checked, Failure> {
+        match self.choose_order(settings) {
+            CheckOrder::ParseFirst => {
+                let parsed = self.parse(&settings.for_parse()).await?;
+                self.conclude(settings, parsed, BootCheck::NotRunYet).await
+            }
+            CheckOrder::Concurrent => {
+                let config = settings.for_parse();
+                let (parsed, booted) = tokio::join!(self.parse(&config), self.boot(settings));
+                self.conclude(settings, parsed?, BootCheck::Finished(booted))
+                    .await
+            }
+            CheckOrder::BootFirst => {
+                let Err(failure) = self.boot(settings).await else {
+                    return Ok(Checked::BOOTED);
+                };
+                if self.is_final(&failure) {
+                    return Err(settings.add_environment_hint(failure));
+                }
+                let parsed = self.parse(&settings.for_parse()).await?;
+                self.conclude(settings, parsed, BootCheck::Finished(Err(failure)))
+                    .await
+            }
+        }
+    }
+
+    /// Applies the rules at the top of this file. Runs the boot check if they still need it.
+    async fn conclude(
+        &self,
+        settings: &Settings,
+        parsed: ParseOutcome,
+        boot_check: BootCheck,
+    ) -> Result<Checked, Failure> {
+        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
+            return self
+                .decide_without_boot(settings, parsed, missing_licence())
+                .await;
+        }
+        if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
+            return Ok(Checked::PARSED);
+        }
+
+        let boot_result = match boot_check {
+            BootCheck::Finished(result) => result,
+            BootCheck::NotRunYet if memory::available() <= self.required_memory => {
+                return self
+                    .decide_without_boot(settings, parsed, self.lack_of_memory())
+                    .await;
+            }
+            BootCheck::NotRunYet => self.boot(settings).await,
+        };
+        match boot_result {
+            Ok(()) => Ok(Checked::BOOTED),
+            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::PARSED),
+            Err(failure) if is_missing_licence(&failure) => {
+                self.decide_without_boot(settings, parsed, missing_licence())
+                    .await
+            }
+            Err(failure) => Err(settings.add_environment_hint(failure)),
+        }
+    }
+
+    fn is_boot_required(&self, settings: &Settings) -> bool {
+        // Only a started Kong loads the plugins in the stream subsystem too.
+        self.mode == Preflight::Boot || self.always_boot || settings.has_stream_listener
+    }
+
+    fn choose_order(&self, settings: &Settings) -> CheckOrder {
+        if !self.is_boot_required(settings) {
+            return CheckOrder::ParseFirst;
+        }
+
+        let available = memory::available();
+        let is_parse_required = self.declarative_file.is_some();
+        let has_memory_for_one = available > self.required_memory;
+        let has_memory_for_both = available / 2 > self.required_memory;
+        if !is_parse_required && has_memory_for_one {
+            CheckOrder::BootFirst
+        } else if is_parse_required && has_memory_for_both {
+            CheckOrder::Concurrent
+        } else {
+            CheckOrder::ParseFirst
+        }
+    }
+
+    /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
+    /// licence. The boot check cannot overrule this, because its Kong starts without the file.
+    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<DeclarativeCheck, Failure> {
+        if let Some(file) = self.declarative_file
+            && let ParseOutcome::ConfigsRejected(reason) = parsed
+        {
+            if kong_messages::is_about_licence(reason) {
+                return Ok(DeclarativeCheck::NeedsLicence);
+            }
+            let message = format!("Kong rejects {}: {reason}", file.display());
+            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
+        }
+        Ok(DeclarativeCheck::NotRejected)
+    }
+
+    /// Whether the list fails whatever the parse check would say.
+    fn is_final(&self, boot_failure: &Failure) -> bool {
+        self.mode == Preflight::Boot && !is_missing_licence(boot_failure)
+    }
+
+    /// Users choose the mode `parse` for plugins whose `init_worker` needs the real node. In that
+    /// mode, it is enough that the parse check loaded the plugins and that Kong started.
+    fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
+        boot_failure.code == Code::INIT_WORKER_FAILED
+            && self.mode == Preflight::Parse
+            && !matches!(parsed, ParseOutcome::PluginsRejected(_))
+    }
+
+    fn lack_of_memory(&self) -> Failure {
+        let message = format!(
+            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers \
+             of a reload",
+            self.required_memory / MIB
+        );
+        Failure::new(Code::NO_PREFLIGHT, message)
+    }
+}
+
+/// What the parse check says about the declarative file, short of rejecting it.
+#[derive(PartialEq, Eq)]
+enum DeclarativeCheck {
+    /// Kong Enterprise cannot judge the file without a licence.
+    NeedsLicence,
+    /// Also the result for a node without such a file.
+    NotRejected,
+}
+
+fn missing_licence() -> Failure {
+    Failure::new(
+        Code::SCRATCH_UNLICENSED,
+        "a scratch Kong lacks the licence of Kong Enterprise",
+    )
+}
+
+fn is_missing_licence(failure: &Failure) -> bool {
+    // `CONFIG_BREAKS` is about a plugin's configuration, even if its text mentions a licence.
+    failure.code != Code::CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
+}

@@ -1,0 +1,182 @@
+//! The parse check: tests a list of plugins and their configurations with `kong config parse`,
+//! which starts no Kong.
+//!
+//! The command loads all plugins, and then validates a declarative file. It first gets a file with
+//! the node's configurations. If it rejects that file, a second run with an empty file shows
+//! whether the plugins or their configurations are at fault.
+//!
+//! The *boot check* starts a temporary Kong instead. It is more reliable, but not always possible.
+
+use std::path::{Path, PathBuf};
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, PreflightCheck};
+use serde_json::json;
+
+use super::{Checked, PreflightRunner, existing_configs};
+use crate::conf::inheritance::ScratchConfig;
+use crate::installation::cli::Cli;
+use crate::logs::kong_messages;
+use crate::scratch::Scratch;
+use crate::scratch::settings::Settings;
+
+/// The result of the command, with its message if it failed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ParseOutcome {
+    Passed,
+    /// The plugins load, but not with the declarative file or the existing configurations.
+    ConfigsRejected(String),
+    /// The plugins do not load.
+    PluginsRejected(String),
+}
+
+impl PreflightRunner<'_> {
+    /// Runs the parse check. An error means that it could not run.
+    pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
+        let scratch = Scratch::new(self.prefix, self.cli)?;
+        let conf_path = scratch.write("kong.conf", &config.conf)?;
+
+        let mut configs_error = None;
+        if let Some(file) = self.provide_configs_file(&scratch)? {
+            configs_error = self
+                .find_parse_error(&file, &conf_path, &scratch, config)
+                .await?;
+            if configs_error.is_none() {
+                return Ok(ParseOutcome::Passed);
+            }
+        }
+
+        let empty_text = format!("_format_version: \"{}\"\n", self.dialect.format_version);
+        let empty_file = scratch.write("empty.yml", empty_text.as_bytes())?;
+        let plugins_error = self
+            .find_parse_error(&empty_file, &conf_path, &scratch, config)
+            .await?;
+        Ok(match (plugins_error, configs_error) {
+            (Some(reason), _) => ParseOutcome::PluginsRejected(reason),
+            (None, Some(reason)) => ParseOutcome::ConfigsRejected(reason),
+            (None, None) => ParseOutcome::Passed,
+        })
+    }
+
+    /// Runs `kong config parse FILE`, and returns its message if it rejects the file.
+    async fn find_parse_error(
+        &self,
+        file: &Path,
+        conf: &Path,
+        scratch: &Scratch,
+        config: &ScratchConfig,
+    ) -> Result<Option<String>, Failure> {
+        // All nodes of a group run this at the same moment. A low priority keeps it from slowing
+        // down the requests of Kong's clients.
+        let cli = Cli {
+            has_low_priority: true,
+            ..self.cli_without_variables()
+        };
+        let file = file.to_string_lossy();
+        let conf = conf.to_string_lossy();
+        let prefix = scratch.prefix().to_string_lossy().into_owned();
+        let args = ["config", "parse", &file, "-c", &conf, "-p", &prefix];
+        let output = cli.run(&args, &config.environment, self.timeout).await?;
+
+        // A plugin that calls `os.exit(0)` ends the command before it prints its result.
+        if output.succeeded() && output.stdout.contains("parse successful") {
+            return Ok(None);
+        }
+        Ok(Some(output.failure_reason()))
+    }
+
+    /// Finds or writes a declarative file with the node's configurations; `None` if it has none.
+    fn provide_configs_file(&self, scratch: &Scratch) -> Result<Option<PathBuf>, Failure> {
+        if self.has_configs_outside_file() {
+            let mut document = existing_configs::to_declarative(self.existing_configs);
+            document["_format_version"] = json!(self.dialect.format_version);
+            return scratch
+                .write("stored.json", document.to_string().as_bytes())
+                .map(Some);
+        }
+
+        let Some(file) = self.declarative_file else {
+            return Ok(None);
+        };
+        let Some(new_text) = self.new_declarative_text else {
+            return Ok(Some(file.to_owned()));
+        };
+        // Older Kongs choose the format by the file's extension.
+        let name = format!(
+            "refitted.{}",
+            file.extension().unwrap_or_default().display()
+        );
+        scratch.write(&name, new_text.as_bytes()).map(Some)
+    }
+
+    /// Whether there are configurations to check, and no declarative file that has them.
+    fn has_configs_outside_file(&self) -> bool {
+        self.declarative_file.is_none()
+            && self
+                .existing_configs
+                .iter()
+                .any(|configs| !configs.entities.is_empty())
+    }
+
+    /// Decides by the parse check alone, because `obstacle` prevents the boot check.
+    pub(super) async fn decide_without_boot(
+        &self,
+        settings: &Settings,
+        mut parsed: ParseOutcome,
+        obstacle: Failure,
+    ) -> Result<Checked, Failure> {
+        // In Kong 3.9, the command fails on any plugin that runs in a plugin server. Retry with
+        // only the Lua plugins.
+        if matches!(parsed, ParseOutcome::PluginsRejected(_))
+            && let Some(lua_only) = settings.without_external_plugins()
+        {
+            parsed = self.parse(&lua_only).await?;
+        }
+
+        // The list passes with a warning that says how much was checked.
+        let parse_only =
+            "checked the plugins only with `kong config parse`, which runs no `init_worker`";
+        let (check, coverage) = match parsed {
+            ParseOutcome::Passed => (PreflightCheck::Parsed, parse_only.to_owned()),
+            ParseOutcome::ConfigsRejected(reason) => {
+                // The file that kctl has generated contains placeholders, which Kong may reject. So
+                // fail only if the error is inside a plugin's `config`.
+                if self.has_configs_outside_file() {
+                    existing_configs::check_parse_error(self.existing_configs, &reason)?;
+                }
+                let coverage = format!("{parse_only}, and did not check their configurations");
+                (PreflightCheck::Parsed, coverage)
+            }
+            // An error about Kong's licence says nothing about the plugins.
+            ParseOutcome::PluginsRejected(reason) if kong_messages::is_about_licence(&reason) => {
+                let coverage =
+                    "checked neither the plugins nor their configurations before the reload";
+                (PreflightCheck::Skipped, coverage.to_owned())
+            }
+            ParseOutcome::PluginsRejected(reason) => {
+                return Err(unconfirmed_rejection(&obstacle, reason));
+            }
+        };
+        let message = format!("{}, so kctl {coverage}", obstacle.message);
+        let warning = Some(Failure {
+            message,
+            ..obstacle
+        });
+        Ok(Checked { check, warning })
+    }
+}
+
+/// The error for a list that the parse check rejected, and that no boot check could confirm. It is
+/// inconclusive unless Kong's message names a known cause.
+fn unconfirmed_rejection(obstacle: &Failure, reason: String) -> Failure {
+    match kong_messages::load_failure_code(&reason, Code::NO_PREFLIGHT) {
+        Code::NO_PREFLIGHT => {
+            let message = format!(
+                "{}, and `kong config parse` rejects the plugins, perhaps wrongly: {reason}",
+                obstacle.message
+            );
+            Failure::new(Code::NO_PREFLIGHT, message)
+        }
+        code => Failure::new(code, reason),
+    }
+}

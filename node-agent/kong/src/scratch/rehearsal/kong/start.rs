@@ -1,0 +1,201 @@
+//! Starts the Kong of a rehearsal, with its stub and its plugin servers.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kctl_host::seal::Seal;
+use kctl_rehearsal::run::{Answer, Call, Need, Phase};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use serde_json::Value;
+
+use super::{RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT};
+use crate::conf::inheritance::ScratchConfig;
+use crate::logs::load_errors::find_init_failure;
+use crate::process::plugin_servers::PluginServer;
+use crate::scratch::kong::ScratchKong;
+use crate::scratch::listeners::{Entrance, PROXY_SOCKET};
+use crate::scratch::rehearsal::go_server::GoServer;
+use crate::scratch::rehearsal::observer::{Instructions, Observer, ObserverSetup};
+use crate::scratch::rehearsal::stub::Stub;
+use crate::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
+use crate::scratch::settings::Settings;
+use crate::scratch::{Scratch, scratch_failure};
+
+/// The directory for the sockets of plugin servers, and for temporary files.
+const WORKERS_DIR: &str = "w";
+const UPSTREAM_SOCKET: &str = "upstream";
+const REFUSALS_FILE: &str = "refusals";
+
+impl RehearsalKong {
+    pub async fn start(rehearser: &Rehearser<'_>, setup: &Setup) -> Result<Self, StartError> {
+        let scratch = Scratch::for_nginx(rehearser.runner.prefix, rehearser.runner.cli)?;
+        let refusals = scratch.write(REFUSALS_FILE, b"")?;
+        let seal = match rehearser.confinement {
+            Confinement::Sealed => Some(create_seal(&scratch, &refusals)?),
+            Confinement::Open => None,
+        };
+
+        let launch = Launch {
+            rehearser,
+            setup,
+            scratch,
+            seal: seal.clone(),
+        };
+        launch.run().await.map_err(|failure| match seal {
+            Some(seal) if seal.count_refusals() > 0 => StartError::Needs(Need::Network),
+            _ => StartError::Failed(failure),
+        })
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "no other user can replace the file"
+)]
+fn create_seal(scratch: &Scratch, refusals: &Path) -> Result<Arc<Seal>, StartError> {
+    File::options()
+        .append(true)
+        .open(refusals)
+        .and_then(|refusals| Seal::new(scratch.directory.path(), refusals))
+        .map(Arc::new)
+        .map_err(|error| StartError::Unsealed(error.to_string()))
+}
+
+struct Launch<'a> {
+    rehearser: &'a Rehearser<'a>,
+    setup: &'a Setup,
+    scratch: Scratch,
+    seal: Option<Arc<Seal>>,
+}
+
+impl Launch<'_> {
+    async fn run(self) -> Result<RehearsalKong, Failure> {
+        let runner = &self.rehearser.runner;
+        let settings = Settings::new(runner, &self.setup.conf)?;
+        let config = self.write_files(&settings)?;
+        let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
+        let mut kong = ScratchKong::new(runner, &self.scratch, config, Entrance::ProxySocket)?;
+        let workers = kong.prepare(&settings).await?;
+
+        let io_failure = |error| scratch_failure(&error);
+        let directory = &self.scratch.directory;
+        directory
+            .create_subdirectory_for(WORKERS_DIR, &workers)
+            .map_err(io_failure)?;
+        let stub = Stub::listen(&self.path(UPSTREAM_SOCKET)).map_err(io_failure)?;
+        let mut servers = Vec::new();
+        for plugin in &self.setup.go_plugins {
+            let seal = self.seal.as_deref();
+            servers.push(GoServer::start(plugin, &workers, &self.path(WORKERS_DIR), seal).await?);
+        }
+        kong.start(self.seal.clone()).await?;
+
+        let observer = Observer::connect(&self.scratch.prefix().join(PROXY_SOCKET))
+            .map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))?;
+        let worker = self.wait_for_worker(&observer, &kong).await?;
+        Ok(RehearsalKong {
+            observer,
+            stub,
+            server_needs: servers.iter().filter_map(find_need_at_start).collect(),
+            servers,
+            error_log: self
+                .scratch
+                .rights
+                .open(&kong.error_log())
+                .map_err(io_failure)?,
+            worker,
+            is_fit: true,
+            unserved_plugins: BTreeSet::from_iter(unserved_plugins),
+            scratch: self.scratch,
+            seal: self.seal,
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.scratch.directory.path().join(name)
+    }
+
+    fn server_settings(&self) -> Vec<PluginServer> {
+        let version = self.rehearser.runner.dialect.version;
+        let go_plugins = self.setup.go_plugins.iter();
+        go_plugins
+            .map(|plugin| plugin.settings(&self.path(WORKERS_DIR), version))
+            .collect()
+    }
+
+    /// Writes the observer and the declarative file, and returns the settings that load them.
+    fn write_files(&self, settings: &Settings) -> Result<ScratchConfig, Failure> {
+        let observer = ObserverSetup {
+            ruleset: self.seal.as_deref().map(Seal::ruleset),
+            reload_mark: &self.path(RELOAD_MARK),
+            refusals: &self.path(REFUSALS_FILE),
+            upstream: &self.path(UPSTREAM_SOCKET),
+            temporary: &self.path(WORKERS_DIR),
+        };
+        self.scratch
+            .write("kong.lua", observer.render().as_bytes())?;
+
+        let servers = self.server_settings();
+        let mut document = self.setup.document.clone();
+        let unserved = settings.find_unserved_plugins(&servers);
+        if let Some(Value::Array(entities)) = document.get_mut("plugins") {
+            entities.retain(|entity| unserved.iter().all(|name| entity["name"] != *name));
+        }
+        let file = self
+            .scratch
+            .write("kong.json", document.to_string().as_bytes())?;
+
+        let mut config = settings.for_rehearsal(
+            &self.scratch.lua_path(),
+            self.setup.plugins_in_use.as_ref(),
+            &servers,
+        );
+        config.set("declarative_config", file.to_string_lossy());
+        config.set("log_level", self.rehearser.log_level);
+        Ok(config)
+    }
+
+    /// Returns the worker's pid. nginx listens already, so one request is enough to wait.
+    async fn wait_for_worker(
+        &self,
+        observer: &Observer,
+        kong: &ScratchKong<'_>,
+    ) -> Result<Option<i32>, Failure> {
+        let trace = observer
+            .control(&Instructions::for_background(), WORKER_START_LIMIT)
+            .await;
+
+        // A plugin's error is part of the run. After an error of Kong's own, no request counts.
+        let mut calls = trace.iter().flat_map(|trace| &trace.calls);
+        if !calls.any(|call| call.error.is_some())
+            && let Some(failure) = find_init_failure(&kong.read_error_log())
+        {
+            return Err(failure);
+        }
+        let was_refused = self
+            .seal
+            .as_ref()
+            .is_some_and(|seal| seal.count_refusals() > 0);
+        match trace {
+            Ok(trace) => Ok(Some(trace.worker)),
+            // A plugin hangs or crashes the worker. The first request will show that.
+            Err(Answer::TimedOut) if !was_refused => Ok(None),
+            Err(_) => Err(Failure::new(
+                Code::PREFLIGHT_FAILED,
+                "the scratch Kong does not answer",
+            )),
+        }
+    }
+}
+
+fn find_need_at_start(server: &GoServer) -> Option<Call> {
+    server.has_asked_for_network().then(|| Call {
+        plugin: server.plugin.to_string(),
+        phase: Phase::Load,
+        need: Some(Need::Network),
+        ..Call::default()
+    })
+}

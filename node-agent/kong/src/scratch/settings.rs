@@ -1,0 +1,336 @@
+//! Builds the settings of a *scratch Kong*, a temporary second Kong that tests a list of plugins
+//! before the node's own Kong gets it. That test (the *preflight*) has two checks:
+//!
+//! - The *parse check* runs `kong config parse`, which starts no nginx: [`Settings::for_parse`].
+//! - The *boot check* really starts the scratch Kong: [`Settings::for_boot`].
+//!
+//! A *rehearsal* also sends requests through it: [`Settings::for_rehearsal`].
+//!
+//! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
+//! They inherit only those that cannot disturb the running Kong, and add their own listeners.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::isolation;
+use super::listeners::{Entrance, Listeners};
+use super::preflight::PreflightRunner;
+use crate::conf::inheritance::{self, Datastore, ScratchConfig};
+use crate::environment::Environment;
+use crate::identity::{Identity, Source};
+use crate::installation::resolve;
+use crate::process::plugin_servers::{self, PluginServer};
+use crate::process::supervised;
+
+/// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
+/// four are Kong Enterprise's.
+const SWITCHED_OFF: [&str; 12] = [
+    "anonymous_reports",
+    "proxy_listen",
+    "stream_listen",
+    "admin_gui_listen",
+    "proxy_access_log",
+    "admin_access_log",
+    "status_access_log",
+    "proxy_stream_access_log",
+    "portal_gui_listen",
+    "portal_api_listen",
+    "debug_listen_local",
+    "vitals",
+];
+
+const AUTHORITIES_KEY: &str = "lua_ssl_trusted_certificate";
+
+/// Settings that keep a started scratch Kong small, and its errors in one file.
+const PROCESS_SETTINGS: [(&str, &str); 9] = [
+    ("nginx_worker_processes", "1"),
+    ("nginx_main_worker_processes", "1"),
+    ("nginx_daemon", "on"),
+    ("nginx_main_daemon", "on"),
+    ("log_level", "notice"),
+    ("proxy_stream_error_log", "logs/error.log"),
+    ("proxy_error_log", "logs/error.log"),
+    ("admin_error_log", "logs/error.log"),
+    ("status_error_log", "logs/error.log"),
+];
+
+/// What a scratch Kong needs to know about the node's settings.
+#[derive(Debug)]
+pub(super) struct Settings {
+    /// The part of the node's settings that is safe for a scratch Kong.
+    inherited: ScratchConfig,
+    datastore: Datastore,
+    pub has_stream_listener: bool,
+    /// The value of nginx's directive `user`, if a setting has one.
+    pub workers_user: Option<String>,
+    /// Some `nginx_…` setting names a port, file or peer of the running Kong, which the boot check
+    /// must keep the scratch Kong away from.
+    pub nginx_needs_isolation: bool,
+    /// Plugins get the agent's variables, because those of the node's Kong could not be read.
+    uses_agents_environment: bool,
+    /// The listed plugins that are written in Lua. `None` if the node has no *plugin servers*, the
+    /// programs beside Kong that run plugins in other languages.
+    lua_plugins: Option<Vec<String>>,
+    /// The names in the setting `plugins`.
+    plugins: Vec<String>,
+    /// The node names no certificate authorities of its own for Lua.
+    has_default_authorities: bool,
+    /// The setting `lua_package_path`.
+    lua_path: String,
+}
+
+impl Settings {
+    /// The settings for a preflight of `conf`, the text of a kong.conf.
+    pub fn new(runner: &PreflightRunner<'_>, conf: &[u8]) -> Result<Self, Failure> {
+        let dialect = &runner.dialect;
+        let directory = runner.working_dir;
+        let variables = collect_variables(runner, conf);
+        let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
+            return Err(Failure::new(
+                Code::NO_PREFLIGHT,
+                "a scratch Kong needs a kong.conf",
+            ));
+        };
+
+        let mut node_settings = conf.to_map();
+        for (name, value) in &variables {
+            if let Some(key) = inheritance::key_of(name) {
+                node_settings.insert(key, value.clone());
+            }
+        }
+        let setting = |key: &str| node_settings.get(key).map_or("", String::as_str);
+
+        // Old versions of Kong cannot start without a database.
+        let needs_database = dialect.preflight_support == PreflightSupport::BootOnDatabase;
+        let datastore = if needs_database {
+            Datastore::NodeDatabase
+        } else {
+            Datastore::DbLess
+        };
+
+        // The scratch Kong must learn which plugins the node's plugin servers have, but must start
+        // none of them. So it gets only the commands that print their schemas.
+        let servers =
+            plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
+        let servers = Vec::from_iter(servers.into_iter().map(PluginServer::with_passive_query));
+
+        let mut inherited = ScratchConfig::from_node(&conf, &variables, datastore);
+        inherited.add_query_only_servers(&servers, directory);
+        if datastore == Datastore::DbLess {
+            inherited.set("database", "off");
+        }
+
+        let plugins = Vec::from_iter(
+            setting("plugins")
+                .split(',')
+                .map(|name| name.trim().to_owned()),
+        );
+        let lua_plugins = if servers.is_empty() {
+            None
+        } else {
+            Some(find_lua_plugins(
+                &plugins,
+                setting("lua_package_path"),
+                directory,
+                dialect,
+            ))
+        };
+        Ok(Self {
+            inherited,
+            datastore,
+            has_stream_listener: !matches!(setting("stream_listen"), "" | "off"),
+            nginx_needs_isolation: node_settings
+                .iter()
+                .any(|(key, value)| isolation::is_needed_for_setting(key, value)),
+            workers_user: node_settings
+                .get("nginx_main_user")
+                .or(node_settings.get("nginx_user"))
+                .cloned(),
+            uses_agents_environment: uses_agents_environment(&runner.cli.identity),
+            lua_plugins,
+            plugins,
+            has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
+            lua_path: setting("lua_package_path").to_owned(),
+        })
+    }
+
+    /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong
+    /// has.
+    pub fn add_environment_hint(&self, failure: Failure) -> Failure {
+        let may_come_from_plugin = matches!(
+            failure.code,
+            Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
+        );
+        let needs_hint = self.uses_agents_environment && may_come_from_plugin;
+        if !needs_hint {
+            return failure;
+        }
+        let message = format!(
+            "the scratch Kong had the agent's environment, because Kong's own cannot be read; \
+             if the plugin needs a variable, set it for the agent too (systemctl edit \
+             kctl-node-agent) and restart the agent. {}",
+            failure.message
+        );
+        Failure { message, ..failure }
+    }
+
+    /// The configuration for the parse check, which opens no port. It still replaces Kong's default
+    /// listeners: those have TLS, for which Kong would generate certificates.
+    pub fn for_parse(&self) -> ScratchConfig {
+        let mut settings = self.inherited.clone();
+        settings.set("anonymous_reports", "off");
+        settings.set("proxy_listen", "127.0.0.1:8000");
+        settings.set("admin_listen", "127.0.0.1:8001");
+        settings.set("admin_gui_listen", "off");
+        settings
+    }
+
+    /// As [`Self::for_parse`], but lists only the Lua plugins, because `kong config parse` of Kong
+    /// 3.9 fails on all others. Returns `None` on a node without plugin servers.
+    pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
+        let mut settings = self.for_parse();
+        settings.set("plugins", self.lua_plugins.as_ref()?.join(","));
+        Some(settings)
+    }
+
+    /// Keeps only `kept` of Kong's bundled plugins. Returns `None` if the node does not list
+    /// `bundled`, or has plugin servers.
+    pub fn with_fewer_bundled_plugins(mut self, kept: Vec<String>) -> Option<Self> {
+        let mut plugins = BTreeSet::from_iter(self.plugins);
+        if !plugins.remove("bundled") || self.lua_plugins.is_some() {
+            return None;
+        }
+        plugins.extend(kept);
+        self.plugins = Vec::from_iter(plugins);
+        self.inherited.set("plugins", self.plugins.join(","));
+        Some(self)
+    }
+
+    /// Trusts none of the system's certificate authorities. Each nginx that a command of Kong
+    /// starts would parse them all.
+    pub fn without_system_authorities(mut self) -> Self {
+        if self.has_default_authorities {
+            self.inherited.set(AUTHORITIES_KEY, "");
+        }
+        self
+    }
+
+    /// What every started scratch Kong has.
+    fn for_start(&self) -> ScratchConfig {
+        let mut settings = self.inherited.clone();
+        for key in SWITCHED_OFF {
+            settings.set(key, "off");
+        }
+        for (key, value) in PROCESS_SETTINGS {
+            settings.set(key, value);
+        }
+        settings
+    }
+
+    /// The configuration for a rehearsal, whose Kong has only a proxy. Lua searches
+    /// `first_lua_path` first. `servers` replace the node's, and are named after their plugins.
+    pub fn for_rehearsal(
+        &self,
+        first_lua_path: &Path,
+        plugins_in_use: Option<&BTreeSet<String>>,
+        servers: &[PluginServer],
+    ) -> ScratchConfig {
+        let mut settings = self.for_start();
+        settings.set("proxy_listen", Entrance::ProxySocket.address());
+        settings.set("admin_listen", "off");
+        settings.set("status_listen", "off");
+        settings.set(
+            "lua_package_path",
+            format!("{};{}", first_lua_path.display(), self.lua_path),
+        );
+        settings.replace_servers(servers);
+
+        let unserved = self.find_unserved_plugins(servers);
+        let mut plugins = BTreeSet::from_iter(self.plugins.clone());
+        if let Some(plugins_in_use) = plugins_in_use
+            && plugins.remove("bundled")
+        {
+            plugins.extend(plugins_in_use.clone());
+            // Other plugins add metrics to it, even if it is not configured.
+            plugins.insert("prometheus".into());
+        }
+        plugins.retain(|name| !unserved.contains(name));
+        settings.set("plugins", Vec::from_iter(plugins).join(","));
+        settings
+    }
+
+    /// The listed plugins that need a plugin server, but are not those of `servers`.
+    pub fn find_unserved_plugins(&self, servers: &[PluginServer]) -> Vec<String> {
+        let lua_plugins = self.lua_plugins.as_ref().unwrap_or(&self.plugins);
+        let mut unserved = self.plugins.clone();
+        unserved.retain(|name| {
+            !lua_plugins.contains(name) && servers.iter().all(|server| server.name != *name)
+        });
+        unserved
+    }
+
+    /// The configuration for the boot check, whose Kong listens only on `listeners`.
+    pub fn for_boot(&self, listeners: &Listeners) -> ScratchConfig {
+        let mut settings = self.for_start();
+        settings.set("admin_listen", &listeners.admin);
+        settings.set("status_listen", &listeners.status);
+        if self.has_stream_listener {
+            settings.set("stream_listen", &listeners.stream);
+        }
+        // The old versions that need a database also need a proxy port, and have switches for TLS.
+        if self.datastore == Datastore::NodeDatabase {
+            settings.set("proxy_listen", &listeners.proxy);
+            settings.set("ssl", "off");
+            settings.set("admin_ssl", "off");
+        }
+        settings
+    }
+}
+
+/// Collects the variables of the node's Kong. Makes the Lua paths absolute, so that they do not
+/// depend on the directory in which the scratch Kong runs.
+fn collect_variables(runner: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
+    let mut variables = runner.cli.variables.clone();
+    // If the agent has started Kong, all of Kong's commands have the plugins' variables already.
+    let agent_started_kong = supervised::is_supervised();
+    if !agent_started_kong {
+        let mut for_plugins = runner.cli.identity.likely_variables();
+        for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
+        variables.extend(for_plugins);
+    }
+    variables.extend(runner.environment.clone());
+    resolve::with_absolute_lua_path(&variables, conf, runner.dialect.grammar, runner.working_dir)
+}
+
+/// Whether the agent's variables stand in for those of Kong. `identity` is what the agent knows of
+/// the user and the variables of Kong's master process.
+fn uses_agents_environment(identity: &Identity) -> bool {
+    let was_read_from_master = identity.source == Source::Master;
+    let agent_started_kong = supervised::is_supervised();
+    if was_read_from_master || agent_started_kong {
+        // Kong's real variables are known.
+        return false;
+    }
+    // An agent that runs as root never reveals its variables to a Kong of another user.
+    !identity.rights.drops_root()
+}
+
+/// The names in the list `plugins` that come with Kong or have a handler on the Lua path.
+fn find_lua_plugins(
+    plugins: &[String],
+    lua_path: &str,
+    directory: &Path,
+    dialect: &Dialect,
+) -> Vec<String> {
+    let has_handler = |name: &str| resolve::find_handler(lua_path, directory, name).is_some();
+    plugins
+        .iter()
+        .filter(|name| *name == "bundled" || dialect.bundles(name) || has_handler(name))
+        .cloned()
+        .collect()
+}

@@ -1,0 +1,450 @@
+//! The plugin servers of releases in Go.
+//!
+//! A plugin in Go is a separate process, which Kong's workers call over a Unix socket. Each reload
+//! gets a server that no older worker uses (invariant I23), so one release can have several.
+//!
+//! A small supervisor, the *keeper*, runs each server. Before Kong forks its workers, it runs the
+//! server's *query command* to learn about the plugin. kctl sets that command to the keeper, so the
+//! query also starts the server.
+//!
+//! This file creates and reads the directory of a server, its *home*:
+//!
+//! ```text
+//! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
+//!                    server.json       the release, and the user of its server
+//!                    variables.json    its variables; only that user can read them
+//!                    workers.json      the workers that may use it; see [`Clients`]
+//!                    s/                belongs to that user: NAME.socket, output.log, exits.json
+//! ```
+//!
+//! This home is all that a server needs, so it runs without an agent, and without the kctl that set
+//! it up. Root reads only `server.json` as instructions, and follows no link in `s/`.
+
+mod clients;
+mod control;
+pub mod keeper;
+mod keeper_copy;
+mod output;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_conf_editor::kong_conf::servers::ServerSettings;
+use kctl_host::directory_lock::lock_with_timeout;
+use kctl_host::durable::{make_directories, read_json, sync_directory};
+use kctl_host::rights::Rights;
+use kctl_host::{disk, guarded};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
+use serde::{Deserialize, Serialize};
+
+use crate::environment::Variables;
+use crate::slot;
+pub use clients::Clients;
+pub use control::START_TIMEOUT;
+pub use output::Exits;
+
+const HOMES_DIR: &str = "run";
+const RECORD_FILE: &str = "server.json";
+const VARIABLES_FILE: &str = "variables.json";
+/// Hexadecimal digits of the digest that name the first home of a release.
+const ID_DIGITS: usize = 12;
+/// The names of further homes have this many digits of the digest, and then four random digits.
+/// All names are equally long, which matters because the path of a socket is limited.
+const SUCCESSOR_DIGEST_DIGITS: usize = 8;
+/// The kernel's limit for the path of a Unix socket.
+const MAX_SOCKET_PATH_BYTES: usize = 107;
+/// A start command that does nothing, because Kong 3.1 to 3.4 ignore a server without one. Kong
+/// restarts the command when it ends. Its output is closed, because an old worker that still reads
+/// the output would live for another ten seconds.
+pub(crate) const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
+
+/// The user of Kong's workers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    pub id: u32,
+    pub group: u32,
+    pub groups: BTreeSet<u32>,
+}
+
+impl User {
+    pub fn new(id: u32, group: u32, groups: impl IntoIterator<Item = u32>) -> Self {
+        Self {
+            id,
+            group,
+            groups: groups.into_iter().chain([group]).collect(),
+        }
+    }
+
+    /// Whether it may connect to the socket of a server that runs as `other`.
+    pub fn can_reach(&self, other: &Self) -> bool {
+        self.id == 0 || self.id == other.id
+    }
+}
+
+impl From<Rights> for User {
+    fn from(rights: Rights) -> Self {
+        Self::new(rights.user, rights.group, rights.groups)
+    }
+}
+
+/// The content of `server.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    plugin: PluginName,
+    digest: Digest,
+    /// `None` if Kong has the role `control_plane`, and so runs no server.
+    user: Option<User>,
+    /// Kong's prefix.
+    #[serde(default)]
+    prefix: Option<PathBuf>,
+}
+
+/// One server of a release, whether it exists or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    pub plugin: PluginName,
+    pub digest: Digest,
+    lua_dir: PathBuf,
+    /// The name of its home.
+    id: String,
+}
+
+impl Server {
+    /// The first server of a release.
+    pub fn new(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> Self {
+        Self {
+            plugin: plugin.clone(),
+            digest,
+            lua_dir: lua_dir.to_owned(),
+            id: digest.hex()[..ID_DIGITS].to_owned(),
+        }
+    }
+
+    /// Another server of the same release, which does not exist yet.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        loop {
+            let id = format!(
+                "{}{:04x}",
+                &self.digest.hex()[..SUCCESSOR_DIGEST_DIGITS],
+                rand::random::<u16>()
+            );
+            let successor = Self { id, ..self.clone() };
+            if !successor.home().exists() {
+                return successor;
+            }
+        }
+    }
+
+    /// Returns the server in `home` if it belongs to the same release as this one. If `home` was
+    /// deleted, the digits of the digest in its name identify the release.
+    pub fn sibling_at(&self, home: &Path) -> Option<Self> {
+        let sibling = Self {
+            id: home.file_name()?.to_str()?.to_owned(),
+            ..self.clone()
+        };
+        let is_of_release = match Self::load(home) {
+            Some(found) => found == sibling,
+            None => sibling
+                .id
+                .starts_with(&self.digest.hex()[..SUCCESSOR_DIGEST_DIGITS]),
+        };
+        (is_of_release && sibling.home() == home).then_some(sibling)
+    }
+
+    /// The server that is set up in `home`.
+    pub fn load(home: &Path) -> Option<Self> {
+        let Record { plugin, digest, .. } = read_json(&home.join(RECORD_FILE))?;
+        let lua_dir = home.parent()?.parent()?.to_owned();
+        Some(Self {
+            plugin,
+            digest,
+            lua_dir,
+            id: home.file_name()?.to_str()?.to_owned(),
+        })
+    }
+
+    /// The server whose query command this is, if it is one of kctl's and is set up.
+    pub fn of_query(command: &str) -> Option<Self> {
+        Self::load(&Self::home_in_query(command)?)
+    }
+
+    /// The home that a query command of kctl's names.
+    pub fn home_in_query(command: &str) -> Option<PathBuf> {
+        let program = shlex::split(command)?
+            .into_iter()
+            .next()
+            .map(PathBuf::from)?;
+        if program.ends_with(keeper::PROGRAM) {
+            program.parent().map(Path::to_owned)
+        } else {
+            None
+        }
+    }
+
+    /// The homes in a Lua directory, including unfinished ones.
+    pub fn homes(lua_dir: &Path) -> Vec<PathBuf> {
+        fs::read_dir(lua_dir.join(HOMES_DIR))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    pub fn home(&self) -> PathBuf {
+        self.lua_dir.join(HOMES_DIR).join(&self.id)
+    }
+
+    /// The directory that the server and its keeper may write.
+    fn work_dir(&self) -> PathBuf {
+        self.home().join("s")
+    }
+
+    fn keeper(&self) -> PathBuf {
+        self.home().join(keeper::PROGRAM)
+    }
+
+    /// The directory with the files of the release.
+    pub fn files(&self) -> PathBuf {
+        slot::stored_dir(&self.lua_dir, &self.plugin, self.digest)
+    }
+
+    /// The executable for this machine's architecture, which the release may lack.
+    pub fn executable(&self) -> PathBuf {
+        self.files().join(Architecture::executable_for(
+            Architecture::native_name(),
+            &self.plugin,
+        ))
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.work_dir().join(format!("{}.socket", self.plugin))
+    }
+
+    /// When the server created its present socket.
+    pub fn listens_since(&self) -> Option<SystemTime> {
+        fs::symlink_metadata(self.socket()).ok()?.modified().ok()
+    }
+
+    /// The user that the server runs as. `None` until it is set up, and on a control plane.
+    pub fn user(&self) -> Option<User> {
+        let file = guarded::open(&self.home().join(RECORD_FILE)).ok()?;
+        let recorded_user = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
+            .ok()?
+            .user?;
+        // Root trusts the record only if root wrote it. Otherwise its author could name any user,
+        // so the server runs as that author.
+        let author = file.metadata().ok()?;
+        let is_untrusted = Rights::new(author.uid(), author.gid()).drops_root();
+        if is_untrusted {
+            return Some(Rights::of_owner((author.uid(), author.gid())).into());
+        }
+        Some(recorded_user)
+    }
+
+    /// The server's environment variables.
+    pub fn variables(&self) -> Variables {
+        read_json(&self.home().join(VARIABLES_FILE)).unwrap_or_default()
+    }
+
+    fn prefix(&self) -> Option<PathBuf> {
+        read_json::<Record>(&self.home().join(RECORD_FILE))?.prefix
+    }
+
+    /// Takes a lock that tells other processes that a successor is being set up. It lasts until the
+    /// result is dropped. The lock is on `variables.json`, because other users cannot open that.
+    pub fn lock_for_renewal(&self) -> Option<File> {
+        let file = guarded::open(&self.home().join(VARIABLES_FILE)).ok()?;
+        let has_lock = lock_with_timeout(&file);
+        has_lock.then_some(file)
+    }
+
+    /// Whether a process holds the lock of [`Self::lock_for_renewal`].
+    pub fn is_being_renewed(&self) -> bool {
+        is_locked(&self.home().join(VARIABLES_FILE))
+    }
+
+    /// Whether the home is complete.
+    pub fn is_set_up(&self) -> bool {
+        self.keeper().is_file()
+            && self.work_dir().is_dir()
+            && Self::load(&self.home()).as_ref() == Some(self)
+    }
+
+    /// Its settings in the kong.conf of this version.
+    pub fn settings(&self, kong: KongVersion) -> ServerSettings {
+        ServerSettings {
+            socket: self.socket().display().to_string(),
+            query: format!("{} {}", shell_quote(&self.keeper()), keeper::QUERY),
+            start: needs_start_command(kong).then(|| IDLE_START_COMMAND.into()),
+        }
+    }
+
+    /// Whether Kong reaches this server with the settings `found`. A start command that an older
+    /// Kong needed does no harm.
+    pub fn matches_settings(&self, found: &ServerSettings, kong: KongVersion) -> bool {
+        let needed = self.settings(kong);
+        if *found == needed {
+            return true;
+        }
+        let with_start_command = ServerSettings {
+            start: Some(IDLE_START_COMMAND.into()),
+            ..needed
+        };
+        *found == with_start_command
+    }
+
+    /// A query command that starts no server. It prints the *dump*: the answer to the query, which
+    /// is stored with the release.
+    pub fn passive_query(&self) -> String {
+        format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
+    }
+
+    /// Makes the home, or brings it up to date, durably. A running server gets other variables at
+    /// its next start. `user` is `None` for a Kong with the role `control_plane`, which needs the
+    /// plugin's schema but runs no server.
+    ///
+    /// # Errors
+    /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
+    pub fn set_up(
+        &self,
+        user: Option<&User>,
+        variables: &Variables,
+        prefix: &Path,
+    ) -> Result<(), Failure> {
+        if user.is_some() {
+            self.ensure_can_run()?;
+        }
+        if self.is_set_up() && self.user().as_ref() == user && self.variables() == *variables {
+            return Ok(());
+        }
+        self.write_home(user, variables, prefix)
+            .map_err(|error| disk::io_failure("cannot set up", &self.home(), &error))
+    }
+
+    fn ensure_can_run(&self) -> Result<(), Failure> {
+        // Every release in Go has the dump. Without it, all files are missing, which says nothing
+        // about the architecture.
+        if !self.executable().is_file() && self.files().join(DUMP_FILE).is_file() {
+            let message = format!(
+                "this release of {} has no executable for {}",
+                self.plugin,
+                Architecture::native_name()
+            );
+            return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
+        }
+        let socket = self.socket();
+        if socket.as_os_str().len() > MAX_SOCKET_PATH_BYTES {
+            let message = format!(
+                "the socket {} would have more than {MAX_SOCKET_PATH_BYTES} bytes; shorten \
+                 lua_dir or the plugin's name",
+                socket.display()
+            );
+            return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
+        }
+        Ok(())
+    }
+
+    fn write_home(
+        &self,
+        user: Option<&User>,
+        variables: &Variables,
+        prefix: &Path,
+    ) -> io::Result<()> {
+        let home = self.home();
+        // Only root can give files to another user.
+        let owner = if rustix::process::geteuid().is_root() {
+            user
+        } else {
+            None
+        };
+        let record = Record {
+            plugin: self.plugin.clone(),
+            digest: self.digest,
+            user: user.cloned(),
+            prefix: Some(prefix.to_owned()),
+        };
+
+        make_directories(&home)?;
+
+        // Give the working directory to the server's user. A new user starts with an empty one.
+        let has_other_user = self.user().map(|user| user.id) != user.map(|user| user.id);
+        if has_other_user && self.work_dir().exists() {
+            self.stop();
+            fs::remove_dir_all(self.work_dir())?;
+        }
+        make_directories(&self.work_dir())?;
+        fs::set_permissions(self.work_dir(), Permissions::from_mode(0o700))?;
+        chown(
+            self.work_dir(),
+            owner.map(|user| user.id),
+            owner.map(|user| user.group),
+        )?;
+
+        if !self.keeper().is_file() {
+            self.place_keeper()?;
+        }
+        replace(&home.join(VARIABLES_FILE), 0o400, |file| {
+            fchown(&*file, owner.map(|user| user.id), None)?;
+            file.write_all(&serde_json::to_vec(variables)?)
+        })?;
+        replace(&home.join(RECORD_FILE), 0o644, |file| {
+            file.write_all(&serde_json::to_vec(&record)?)
+        })?;
+
+        // The home and the directory of all homes may be new.
+        sync_directory(&self.lua_dir.join(HOMES_DIR))?;
+        sync_directory(&self.lua_dir)
+    }
+}
+
+/// Whether this version of Kong ignores a plugin server that has no start command.
+pub fn needs_start_command(kong: KongVersion) -> bool {
+    ((3, 1)..=(3, 4)).contains(&kong.major_minor())
+}
+
+/// Stops the server of a home, and deletes the home. Blocks.
+///
+/// # Errors
+/// `PLACING_FAILED`.
+pub fn remove(home: &Path) -> Result<(), Failure> {
+    if let Some(server) = Server::load(home) {
+        server.stop();
+    }
+    fs::remove_dir_all(home).map_err(|error| disk::io_failure("cannot delete", home, &error))?;
+    // Delete the directory of all homes too. This fails while it has other homes.
+    let _others_remain = home.parent().map(fs::remove_dir);
+    Ok(())
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Replaces a file atomically. It gets `mode` whatever the umask is.
+fn replace(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    kctl_net::file::replace(path, mode, |file| {
+        file.set_permissions(Permissions::from_mode(mode))?;
+        fill(file)
+    })
+}
+
+pub(crate) fn shell_quote(path: &Path) -> String {
+    shlex::try_quote(&path.to_string_lossy())
+        .unwrap_or_default()
+        .into_owned()
+}

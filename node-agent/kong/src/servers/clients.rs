@@ -1,0 +1,87 @@
+//! Records which of Kong's workers may use a plugin server, so that it runs as long as one of them.
+//! This cannot be observed: a worker does not show its socket, and connects only when it needs to.
+//!
+//! The record is in the server's home, because the agent, the doctor and commands with `--local`
+//! all reload Kong.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+
+use kctl_host::disk;
+use kctl_host::durable::read_json;
+use kctl_shared::spec::Failure;
+use serde::{Deserialize, Serialize};
+
+use super::{Server, replace};
+use crate::process::{ProcessId, ProcessTree};
+
+const FILE: &str = "workers.json";
+
+/// The workers that may use a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clients {
+    /// Nothing is known, so every worker may use it.
+    #[default]
+    Any,
+    /// Every worker except these, which are older than the server.
+    Except(BTreeSet<ProcessId>),
+    /// Only these old workers. Kong forks no more workers with this server.
+    Only(BTreeSet<ProcessId>),
+    /// Every worker. A rollback under this master gave the server to new workers too, because the
+    /// server meant for them failed with `why`.
+    Shared { master: ProcessId, why: String },
+}
+
+impl Clients {
+    /// The workers that Kong forks from now on.
+    pub fn forked_after(tree: &ProcessTree) -> Self {
+        Self::Except(tree.workers.iter().map(|worker| worker.id).collect())
+    }
+
+    pub fn contains(&self, worker: ProcessId) -> bool {
+        match self {
+            Self::Any | Self::Shared { .. } => true,
+            Self::Except(older) => !older.contains(&worker),
+            Self::Only(old) => old.contains(&worker),
+        }
+    }
+
+    /// Whether one of these workers takes new connections.
+    pub fn is_any_serving(&self, tree: &ProcessTree) -> bool {
+        tree.serving().any(|worker| self.contains(worker))
+    }
+
+    /// Whether one of these workers may still run. While the master forks workers, assume so.
+    pub fn may_any_run(&self, tree: &ProcessTree) -> bool {
+        !tree.is_settled() || tree.workers.iter().any(|worker| self.contains(worker.id))
+    }
+
+    /// Keeps only the old workers. Call it once the serving workers use other servers.
+    #[must_use]
+    pub fn retire(&self, tree: &ProcessTree) -> Self {
+        Self::Only(
+            tree.draining()
+                .filter(|worker| self.contains(*worker))
+                .collect(),
+        )
+    }
+}
+
+impl Server {
+    pub fn clients(&self) -> Clients {
+        read_json(&self.home().join(FILE)).unwrap_or_default()
+    }
+
+    /// # Errors
+    /// `DISK_FULL`, `PLACING_FAILED`.
+    pub fn record_clients(&self, clients: &Clients) -> Result<(), Failure> {
+        if self.clients() == *clients {
+            return Ok(());
+        }
+        let path = self.home().join(FILE);
+        replace(&path, 0o644, |file| {
+            file.write_all(&serde_json::to_vec(clients)?)
+        })
+        .map_err(|error| disk::io_failure("cannot write", &path, &error))
+    }
+}

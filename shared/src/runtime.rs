@@ -3,11 +3,15 @@
 //!
 //! The simulation belongs to the thread and is not an argument, because code everywhere reads the
 //! clock. Deadlines, pauses and ages use tokio's clock, which a simulation drives anyway.
+//! [`Poller`] and [`BlockingPoller`] combine them to wait for a condition.
+
+mod poll;
 
 use std::cell::Cell;
 
 use tokio::task::JoinError;
 
+pub use self::poll::{BlockingPoller, Poller, TimedOut};
 use crate::time::Timestamp;
 
 thread_local! {

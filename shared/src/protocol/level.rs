@@ -30,8 +30,10 @@ impl Level {
     /// upgrades are rehearsed; releases have options and data files for their servers, and compiled
     /// modules beside the plugin.
     pub const FIVE: Self = Self(5);
+    /// 0.5.0: everything that is new since 0.4.0.
+    pub const SIX: Self = Self(6);
     /// The highest level of this build.
-    pub const SUPPORTED: Self = Self::FIVE;
+    pub const SUPPORTED: Self = Self::SIX;
 
     /// The level in a protobuf field. Builds before level 3 leave the field out.
     pub fn from_wire(number: u32) -> Option<Self> {

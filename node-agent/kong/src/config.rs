@@ -8,6 +8,7 @@ use kctl_shared::name::PluginName;
 
 use crate::admin_api::Credentials;
 use crate::environment::Variables;
+use crate::identity::KongPaths;
 
 /// Where a node's Kong is. All paths are absolute.
 #[derive(Clone, Debug)]
@@ -29,6 +30,17 @@ pub struct KongConfig {
     pub credentials: Credentials,
     /// Variables for the servers of plugins in Go.
     pub server_env: BTreeMap<PluginName, Variables>,
+}
+
+impl KongConfig {
+    pub fn paths(&self) -> KongPaths<'_> {
+        KongPaths {
+            bin: &self.bin,
+            conf: &self.conf,
+            prefix: &self.prefix,
+            state_dir: &self.state_dir,
+        }
+    }
 }
 
 /// How Kong loads a changed list of plugins. Kong before 0.11 is always restarted.

@@ -4,27 +4,24 @@
 //! runs, it is read from the master. While Kong is down, it comes from the best available
 //! [`Source`].
 
+mod cache;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use kctl_host::durable::read_json;
 use kctl_host::rights::{Rights, find_group};
 use kctl_net::tls::write_private;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::config::KongConfig;
+pub use self::cache::IdentityCache;
 use crate::environment::Variables;
 use crate::process::unit::Unit;
-use crate::process::{self, ProcessId, ProcessTree, supervised};
+use crate::process::{self, ProcessTree, supervised};
 
 /// The file in the agent's state directory that describes the last master.
 const LAST_MASTER: &str = "master.json";
-/// How long an answer about a stopped Kong is reused. Each new one asks systemd.
-const VALID_WHILE_DOWN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -262,62 +259,5 @@ impl KongPaths<'_> {
         {
             tracing::warn!(%error, "cannot record the user of Kong's master");
         }
-    }
-}
-
-impl KongConfig {
-    pub fn paths(&self) -> KongPaths<'_> {
-        KongPaths {
-            bin: &self.bin,
-            conf: &self.conf,
-            prefix: &self.prefix,
-            state_dir: &self.state_dir,
-        }
-    }
-}
-
-/// Caches the identity while the same master runs. It also records each new master for the time
-/// when Kong is down.
-#[derive(Debug, Default)]
-pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
-
-#[derive(Debug)]
-struct CachedIdentity {
-    identity: Arc<Identity>,
-    master: Option<ProcessId>,
-    found_at: Instant,
-}
-
-impl IdentityCache {
-    pub fn of(&self, config: &KongConfig, tree: Option<&ProcessTree>) -> Arc<Identity> {
-        let master = tree.map(|tree| tree.master);
-        let mut cache = self.0.lock();
-        if let Some(cached) = &*cache
-            && cached.master == master
-            && (master.is_some() || cached.found_at.elapsed() <= VALID_WHILE_DOWN)
-        {
-            return cached.identity.clone();
-        }
-
-        let identity = Arc::new(Self::find_and_record(config, tree));
-        *cache = Some(CachedIdentity {
-            identity: identity.clone(),
-            master,
-            found_at: Instant::now(),
-        });
-        identity
-    }
-
-    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> Identity {
-        // A process that starts Kong has its user and variables, so it needs no record.
-        if config.starts_kong || supervised::is_supervised() {
-            return tree.map_or_else(Identity::own, Identity::of_master);
-        }
-
-        let identity = Identity::find(config.paths(), tree);
-        if let Some(tree) = tree {
-            config.paths().record_master(&identity, tree);
-        }
-        identity
     }
 }

@@ -37,6 +37,7 @@ use kctl_shared::spec::{
 };
 use kctl_shared::time::Timestamp;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 const SEEDS: u64 = 2_000;
@@ -93,6 +94,15 @@ enum ReloadFailure {
     RejectedBeforeReload,
     ProofFailsAfterReload,
     MustWait,
+}
+
+impl ReloadFailure {
+    const ALL: [Self; 4] = [
+        Self::AgentKilledAfterEdit,
+        Self::RejectedBeforeReload,
+        Self::ProofFailsAfterReload,
+        Self::MustWait,
+    ];
 }
 
 fn injected_failure() -> Failure {
@@ -582,19 +592,12 @@ impl Node {
             let stays_listed = self.is_in_conf(&plugin) && !wanted.unlisted.contains(&plugin);
             stays_listed || wanted.listed.contains_key(&plugin)
         });
-        let any_failure = 0..4;
-        let only_must_wait = 3..4;
-        let choices = if is_accepted {
-            any_failure
+        let possible_failures: &[ReloadFailure] = if is_accepted {
+            &ReloadFailure::ALL
         } else {
-            only_must_wait
+            &[ReloadFailure::MustWait]
         };
-        let kind_of_failure = match self.rng.random_range(choices) {
-            0 => ReloadFailure::AgentKilledAfterEdit,
-            1 => ReloadFailure::RejectedBeforeReload,
-            2 => ReloadFailure::ProofFailsAfterReload,
-            _ => ReloadFailure::MustWait,
-        };
+        let kind_of_failure = *possible_failures.choose(&mut self.rng).unwrap();
 
         if is_accepted && outcome == Outcome::Success {
             self.edit_conf_and_load(&wanted);
@@ -737,7 +740,7 @@ fn actions_are_always_safe_and_every_node_matches_its_spec_in_the_end() {
         let history = std::panic::catch_unwind(|| Node::new(seed).run_history());
         if let Err(cause) = history {
             eprintln!(
-                "KCTL_SEED={seed} cargo test -p kctl-node-agent --test reconcile shows this \
+                "KCTL_SEED={seed} cargo test -p kctl-agent-core --test reconcile shows this \
                  history alone"
             );
             std::panic::resume_unwind(cause);

@@ -14,6 +14,8 @@
 //! - [`export`]: the manifest of a directory of exported plugins.
 //! - [`time`], [`runtime`]: timestamps, and the clock and threads that a simulation can replace.
 //! - [`mutant`]: bugs that tests plant.
+//!
+//! May use: no other crate of this workspace.
 
 pub mod audit;
 pub mod errors;

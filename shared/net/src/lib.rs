@@ -10,6 +10,8 @@
 //! - [`file`], [`disk`]: atomic writes; free space.
 //! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
+//!
+//! May use: `kctl-shared`.
 
 pub mod blob;
 pub mod connection;

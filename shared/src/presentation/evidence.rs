@@ -144,6 +144,7 @@ fn has_traffic_summary_of_rollback(operation: &OperationView) -> bool {
 
 /// Whether every node and every configuration is as before the operation.
 fn is_fully_restored(operation: &OperationView) -> bool {
+    // Restoring the cluster from a backup ends an operation without rolling it back.
     let ended_by_cluster_restore = operation
         .error
         .as_ref()
@@ -152,5 +153,6 @@ fn is_fully_restored(operation: &OperationView) -> bool {
         .steps_of(StepKind::Restore)
         .flat_map(|step| &step.nodes)
         .all(|node| node.status == NodeResult::Verified);
-    !ended_by_cluster_restore && operation.refused.is_empty() && all_nodes_verified
+    let kong_accepted_all_configs = operation.refused.is_empty();
+    !ended_by_cluster_restore && kong_accepted_all_configs && all_nodes_verified
 }

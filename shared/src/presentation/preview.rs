@@ -147,7 +147,7 @@ fn lists_all_uses(preview: &RemovePreview) -> bool {
     preview.references as usize <= preview.entities.len()
 }
 
-/// A line for each file with entries of people, as in "kong-1: /etc/kong/kong.yml (route r-7)".
+/// A line for each file with handwritten entries, as in "kong-1: /etc/kong/kong.yml (route r-7)".
 fn list_files_to_edit(entities: &[EntityView], is_complete: bool) -> Vec<String> {
     let mut uses_by_file = BTreeMap::<_, Vec<String>>::new();
     for entity in entities
@@ -233,7 +233,8 @@ fn describe_scopes(preview: &RemovePreview) -> String {
             .iter()
             .any(|entity| !entity.node.is_empty());
         return if is_per_node {
-            format!("{total} on {}", preview.asked)
+            let asked_nodes = &preview.asked;
+            format!("{total} on {asked_nodes}")
         } else {
             total
         };

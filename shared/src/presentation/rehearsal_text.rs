@@ -1,4 +1,8 @@
 //! Words the result of a rehearsal: its findings, its summary, and the failure that it causes.
+//!
+//! A *rehearsal* sends the same requests through the old and the new release of a plugin, before an
+//! upgrade. A *difference* is a request that they treat differently, and a *gap* is a part that
+//! could not be rehearsed.
 
 use std::collections::BTreeSet;
 
@@ -91,7 +95,7 @@ pub fn advise_on_failures(operations: &[OperationView]) -> String {
 fn advise(words: impl Iterator<Item = Option<&'static str>>) -> String {
     // `--accept` helps only if it covers every failure.
     let effects: Option<BTreeSet<_>> = words.collect();
-    let way_on = match effects {
+    let how_to_proceed = match effects {
         Some(effects) => {
             format!(
                 "If that is intended, add --accept {}",
@@ -100,7 +104,7 @@ fn advise(words: impl Iterator<Item = Option<&'static str>>) -> String {
         }
         None => "To install it anyway, add --no-traffic-check".to_owned(),
     };
-    format!("{way_on}; to reproduce it: kctl plugin try PATH")
+    format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH")
 }
 
 /// The value of `--accept` that allows this kind of difference.

@@ -22,7 +22,7 @@ pub struct RouteTable {
 
 #[derive(Debug)]
 pub struct RouteRow {
-    /// Has users' text.
+    /// Contains a route's name, which a user chose, so escape it for display.
     pub title: String,
     pub figures: Vec<String>,
 }
@@ -88,9 +88,11 @@ fn format_figures(figures: Option<RouteFigures>) -> [String; COLUMNS.len()] {
     }
 }
 
+/// Explains an empty table, or counts the routes that have no row.
 fn list_notes(routes: &RoutesView) -> Vec<String> {
-    if !routes.unknown.is_empty() {
-        return vec![format!("no figures by route: {}", routes.unknown)];
+    let why_unknown = &routes.unknown;
+    if !why_unknown.is_empty() {
+        return vec![format!("no figures by route: {why_unknown}")];
     }
     if routes.count == 0 {
         return vec!["the plugin runs on no route".to_owned()];
@@ -103,6 +105,8 @@ fn list_notes(routes: &RoutesView) -> Vec<String> {
     let mut unlisted = Vec::new();
     if routes.omitted > 0 {
         let count = plural::count(routes.omitted, "more route");
+        // `idle` counts the routes without requests. It is unknown if agents did not report on each
+        // route, and `omitted` is then only a lower bound.
         unlisted.push(match routes.idle {
             Some(_) => format!("{count} had requests"),
             None => format!("at least {count} had requests"),

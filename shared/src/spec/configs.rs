@@ -72,7 +72,8 @@ pub struct ConfigReport {
     /// Data planes that do not run the current configuration yet.
     #[serde(default)]
     pub late: Vec<LatePlane>,
-    /// Maps the id of a rejected configuration to its plugin, if that plugin is in [`Finishing`].
+    /// The rejected configurations of the plugins in [`Finishing`], whose operations will end
+    /// without them. Maps the configuration's id to its plugin.
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
 }

@@ -23,14 +23,19 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
+/// Keeps the leading [`SIGNIFICANT_BITS`], and clears the others.
+fn round_down(bytes: u64) -> u64 {
+    let used_bits = u64::BITS - bytes.leading_zeros();
+    let dropped_bits = used_bits.saturating_sub(SIGNIFICANT_BITS);
+    bytes >> dropped_bits << dropped_bits
+}
+
 impl DiskSpace {
     /// Returns `None` for a file system that reports no size.
     pub fn new(directory: String, free_bytes: u64, total_bytes: u64) -> Option<Self> {
-        let dropped_bits =
-            (u64::BITS - free_bytes.leading_zeros()).saturating_sub(SIGNIFICANT_BITS);
         (total_bytes > 0).then_some(Self {
             directory,
-            free_bytes: free_bytes >> dropped_bits << dropped_bits,
+            free_bytes: round_down(free_bytes),
             total_bytes,
         })
     }

@@ -85,11 +85,11 @@ impl NginxSetting {
     pub fn new(key: &str, value: &str) -> Result<Self, Fault> {
         let is_key_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let (block, directive) = split_key(key).unwrap_or_default();
-        if !BLOCKS.contains(&block)
-            || directive.is_empty()
-            || !key.chars().all(is_key_char)
-            || key.len() > MAX_TEXT
-        {
+        let is_valid_key = BLOCKS.contains(&block)
+            && !directive.is_empty()
+            && key.chars().all(is_key_char)
+            && key.len() <= MAX_TEXT;
+        if !is_valid_key {
             return Err(invalid(format!(
                 "{key:?} is not nginx_<block>_<directive> with one of Kong's blocks: {}",
                 BLOCKS.join(", ")

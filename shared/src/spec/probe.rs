@@ -99,14 +99,14 @@ impl Probe {
 }
 
 fn parse_header(line: &str) -> Result<(String, String), Fault> {
-    let parsed = line.split_once(':').and_then(|(name, value)| {
-        HeaderValue::from_str(value.trim()).ok()?;
-        Some((
-            name.trim().parse::<HeaderName>().ok()?.to_string(),
-            value.trim().to_owned(),
-        ))
-    });
-    parsed.ok_or_else(|| invalid("a header of a probe is one line like 'Name: value'"))
+    let malformed = || invalid("a header of a probe is one line like 'Name: value'");
+    let (name, value) = line.split_once(':').ok_or_else(malformed)?;
+    let name = name.trim().parse::<HeaderName>().map_err(|_| malformed())?;
+    let value = value.trim();
+    if HeaderValue::from_str(value).is_err() {
+        return Err(malformed());
+    }
+    Ok((name.to_string(), value.to_owned()))
 }
 
 fn invalid(message: &str) -> Fault {

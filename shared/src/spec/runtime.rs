@@ -14,8 +14,8 @@ pub const DUMP_FILE: &str = "kctl-dump.json";
 pub const SERVER_FILE: &str = "kctl-server.toml";
 
 word_enum! {
-    /// What runs a release. It decides the release's files, its settings in kong.conf, and its
-    /// proof.
+    /// What runs a release. It decides the release's files, its settings in kong.conf, and how
+    /// the agent verifies that Kong runs it.
     #[derive(Default, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     pub enum Runtime {
         /// Kong's workers load its modules.
@@ -43,7 +43,7 @@ impl Runtime {
     /// Whether this version of Kong serves requests without a plugin in Go while its server is
     /// down.
     pub fn is_skipped_when_down(self, kong: &str) -> bool {
-        self == Self::Go && kong_major_minor(kong).is_some_and(|line| line < (3, 8))
+        self == Self::Go && kong_major_minor(kong).is_some_and(|version| version < (3, 8))
     }
 }
 

@@ -75,10 +75,13 @@ impl ServerCertVerifier for MemberVerifier {
             now,
             self.algorithms.all,
         )?;
-        verify_server_name(&certificate, name).or_else(|mismatch| {
-            let member = ServerName::try_from(MEMBER_DNS_NAME).map_err(|_| mismatch.clone())?;
-            verify_server_name(&certificate, &member).map_err(|_| mismatch)
-        })?;
+        if let Err(mismatch) = verify_server_name(&certificate, name) {
+            let is_member = ServerName::try_from(MEMBER_DNS_NAME)
+                .is_ok_and(|member| verify_server_name(&certificate, &member).is_ok());
+            if !is_member {
+                return Err(mismatch);
+            }
+        }
         Ok(ServerCertVerified::assertion())
     }
 

@@ -2,6 +2,9 @@
 //!
 //! The leader writes a report to the Raft log, and terminals print it. So reading limits its size,
 //! and drops control characters.
+//!
+//! In `message!`, the first list has the fields that struct and message share. `to_wire` fills the
+//! message's other fields, and `from_wire` the struct's. See [`super::wire`].
 
 use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
@@ -54,9 +57,9 @@ message! {
         // A word of a newer agent must not make its whole status invalid.
         severity: Severity::parse(&proto.severity).unwrap_or(Severity::Warning),
         kind: DifferenceKind::parse(&proto.kind).unwrap_or(DifferenceKind::Status),
-        place: read_line(&proto.place),
-        request: read_line(&proto.request),
-        change: read_line(&proto.change),
+        place: sanitize_line(&proto.place),
+        request: sanitize_line(&proto.request),
+        change: sanitize_line(&proto.change),
     }
 }
 
@@ -70,8 +73,8 @@ impl Wire<pb::Gap> for Gap {
 
     fn from_wire(proto: pb::Gap) -> Result<Self, Fault> {
         Ok(Self {
-            place: read_line(&proto.place),
-            reason: read_line(&proto.reason),
+            place: sanitize_line(&proto.place),
+            reason: sanitize_line(&proto.reason),
         })
     }
 }
@@ -80,7 +83,7 @@ fn read_first<P, T: Wire<P>>(items: Vec<P>, limit: usize) -> Result<Vec<T>, Faul
     items.into_iter().take(limit).map(T::from_wire).collect()
 }
 
-fn read_line(text: &str) -> String {
+fn sanitize_line(text: &str) -> String {
     text.chars()
         .take(MAX_TEXT_CHARS)
         .map(|c| if c.is_control() { ' ' } else { c })

@@ -1,4 +1,8 @@
-//! Converts the traffic of routes to protobuf and back. See [`super::wire`] for the macros.
+//! Converts the traffic of routes to protobuf and back.
+//!
+//! In `message!`, the first list has the fields that struct and message share. `to_wire` fills the
+//! message's other fields, and `from_wire` the struct's. `entry!` makes the message an entry of a
+//! map, and fills in its key, which `to_wire` leaves empty. See [`super::wire`].
 
 use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
@@ -71,6 +75,7 @@ impl Wire<Vec<pb::RouteSpan>> for Series {
     }
 
     fn from_wire(mut spans: Vec<pb::RouteSpan>) -> Result<Self, Fault> {
+        // Keep only the newest spans, however many the agent sent.
         spans.drain(..spans.len().saturating_sub(MAX_SPANS));
         Ok(Self {
             spans: Wire::from_wire(spans)?,
@@ -91,6 +96,7 @@ impl Wire<pb::RouteSpan> for Span {
             upstream_errors: counts.upstream_errors,
             timed: counts.timed,
             time_ms: counts.time_ms,
+            // These counts never rise, so only zeros follow a zero. `from_wire` restores them.
             slower: counts
                 .slower
                 .into_iter()

@@ -1,4 +1,8 @@
 //! Keeps the recent answers of all routes of a node, and reports on those of a change.
+//!
+//! An *answer* is a response of Kong, and a *change* is a rollout whose effect on traffic is
+//! watched. Each route has a [`Series`] of *spans*, which count the answers of a stretch of time.
+//! To save memory, neighbouring spans merge as they age, but not across the time of a change.
 
 mod sums;
 
@@ -9,25 +13,28 @@ use rustc_hash::FxHashMap;
 use super::series::Grid;
 use super::{RouteCounts, RouteKey, RouteSet, RouteTraffic, Series, Span, WatchedRoutes};
 use crate::time::Timestamp;
-use sums::ChangeSums;
+use sums::{ChangeSums, RouteChoice};
 
 /// Most routes with recent answers. Further ones count only for the node.
 const MAX_ROUTES: usize = 20_000;
-/// The times of this many changes stay exact. An upgrade that rolls back takes three.
+/// No spans merge across this many recent changes. An upgrade that rolls back takes three.
 const EXACT_CHANGES: usize = 32;
 /// How often routes without recent answers are forgotten.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub struct RouteLedger {
+    /// Every answer of the node, whether its route is known or not.
     all: Series,
     routes: FxHashMap<RouteKey, Series>,
+    /// The present time and the times of changes, which decide which spans merge.
     grid: Grid,
     swept_at: Timestamp,
-    /// Emptied whenever answers are dropped from `routes`.
+    /// A cache that [`Self::follow`] fills. It is emptied whenever `routes` drops answers.
     followed: Vec<FollowedChange>,
 }
 
+/// The routes that a change in progress affects, and the running sums of their answers.
 #[derive(Debug)]
 struct FollowedChange {
     set: Arc<RouteSet>,
@@ -35,7 +42,9 @@ struct FollowedChange {
 }
 
 impl FollowedChange {
-    fn is(&self, set: &RouteSet, changed_at: Timestamp) -> bool {
+    /// Compares the sets by address, because they may have thousands of routes. An equal copy only
+    /// misses the cache.
+    fn is_for(&self, set: &RouteSet, changed_at: Timestamp) -> bool {
         std::ptr::eq(&*self.set, set) && self.sums.changed_at == changed_at
     }
 }
@@ -112,7 +121,9 @@ impl RouteLedger {
     ) {
         let mut former = std::mem::take(&mut self.followed);
         for (set, changed_at) in changes {
-            let known = former.iter().position(|change| change.is(set, changed_at));
+            let known = former
+                .iter()
+                .position(|change| change.is_for(set, changed_at));
             let change = match known {
                 Some(index) => former.swap_remove(index),
                 None => FollowedChange {
@@ -130,12 +141,15 @@ impl RouteLedger {
         let followed = self
             .followed
             .iter()
-            .find(|change| change.is(set, changed_at));
+            .find(|change| change.is_for(set, changed_at));
         let sums = match followed {
             Some(change) => &change.sums,
             None => &ChangeSums::new(self, set, changed_at),
         };
-        let (keys, first_omitted) = sums.choose_routes();
+        let RouteChoice {
+            keys,
+            highest_omitted,
+        } = sums.choose_routes();
         let listed = keys.into_iter().filter_map(|key| {
             let traffic = RouteTraffic {
                 label: set.members.get(&key)?.clone(),
@@ -148,8 +162,8 @@ impl RouteLedger {
             route_count: set.route_count,
             total: sums.total.clone(),
             listed: listed.collect(),
-            omits_routes: first_omitted.is_some(),
-            omits_changes: first_omitted.is_some_and(|rank| rank.has_clearly_changed()),
+            omits_routes: highest_omitted.is_some(),
+            omits_changes: highest_omitted.is_some_and(|rank| rank.has_clearly_changed()),
         }
     }
 }

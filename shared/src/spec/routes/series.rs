@@ -1,8 +1,11 @@
-//! The answers of one route over time.
+//! Counts Kong's responses (*answers*) on one route over time.
 //!
 //! Most routes are idle most of the time. So unlike a timeline, a [`Series`] stores only the
 //! [`Span`]s that had answers. Spans merge as they age, when they come to lie in the same *cell* of
 //! a [`Grid`]. All routes of a node share one grid, so their series can be added up.
+//!
+//! A *change* is a rollout whose effect on traffic is watched. It always ends a cell, so that the
+//! answers before it can be compared with those after it.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +18,11 @@ pub const MAX_SPANS: usize = 96;
 const KEPT_MS: u64 = 300_000;
 /// The shortest cell. The others are longer by a power of two, so that cells never overlap.
 const MIN_CELL_MS: u64 = 512;
-/// A younger cell's length is at most half its age. An older cell's length may equal its age.
+/// Below this age, a cell is at most half as long as it is old. From then on, its length may equal
+/// its age.
 const FINE_AGE_MS: u64 = 30_000;
-/// The room for new spans that a long series has after a merge. The next merge is due when it is
-/// full.
+/// Spans merge whenever their vector is full. If that frees fewer than `MIN_ROOM` places, the
+/// vector grows to have up to `MAX_ROOM` free ones.
 const MIN_ROOM: usize = 6;
 const MAX_ROOM: usize = 10;
 
@@ -58,30 +62,39 @@ impl Series {
 
     /// Adds a span of any age.
     pub(super) fn add(&mut self, span: Span, grid: &Grid) {
-        // In a sum of thousands of routes, nearly every span ends within an existing one.
-        let later = self.count_spans_before(span.last);
-        if let Some(other) = self.spans.get_mut(later)
-            && other.first <= span.last
+        // A shortcut: in a sum of thousands of routes, nearly every span ends within another one.
+        let index = self.count_spans_before(span.last);
+        if let Some(enclosing) = self.spans.get_mut(index)
+            && enclosing.first <= span.last
         {
-            other.absorb(&span);
+            enclosing.absorb(&span);
             return;
         }
 
+        // Otherwise it joins the first span that reaches into its cell, if there is one.
         let cell_start = grid.find_cell_start(span.last);
         let index = self.count_spans_before(cell_start);
-        if let Some(other) = self.spans.get_mut(index)
-            && (other.first <= span.last || grid.find_cell_start(other.last) == cell_start)
-        {
-            other.absorb(&span);
-            return;
+        if let Some(other) = self.spans.get_mut(index) {
+            let reaches_into_cell =
+                other.first <= span.last || grid.find_cell_start(other.last) == cell_start;
+            if reaches_into_cell {
+                other.absorb(&span);
+                return;
+            }
         }
+
         self.spans.insert(index, span);
         if self.spans.len() == self.spans.capacity() {
-            self.merge_aged_spans(grid);
-            // Without the slack, nearly every merge would move the series to get one more span.
-            if self.spans.capacity() - self.spans.len() < MIN_ROOM {
-                self.spans.reserve_exact(self.spans.len().min(MAX_ROOM));
-            }
+            self.make_room(grid);
+        }
+    }
+
+    fn make_room(&mut self, grid: &Grid) {
+        self.merge_aged_spans(grid);
+        // Without spare room, nearly every new span would cause another merge and reallocation.
+        let room = self.spans.capacity() - self.spans.len();
+        if room < MIN_ROOM {
+            self.spans.reserve_exact(self.spans.len().min(MAX_ROOM));
         }
     }
 
@@ -93,6 +106,7 @@ impl Series {
         latest.map_or(0, |index| index + 1)
     }
 
+    /// Merges the spans that now share a cell, and drops those that are too old or too many.
     pub(super) fn merge_aged_spans(&mut self, grid: &Grid) {
         self.spans.dedup_by(|newer, older| {
             let is_same_cell = older.first >= grid.find_cell_start(newer.last);
@@ -119,26 +133,34 @@ pub(super) struct Grid {
 }
 
 impl Grid {
+    /// Returns the start of the cell that contains `time`.
     fn find_cell_start(&self, time: Timestamp) -> Timestamp {
-        let passed = self.changes.partition_point(|change| *change < time);
-        let (earlier, later) = self.changes.split_at(passed);
+        let earlier_count = self.changes.partition_point(|change| *change < time);
+        let (earlier_changes, later_changes) = self.changes.split_at(earlier_count);
 
-        // The time before a change in progress does not age. It shows what had already begun.
-        let end = match (later.first(), self.watched_since) {
-            (Some(change), Some(watched_since)) if *change >= watched_since => *change,
+        // The time before a change in progress stops ageing at that change. Its cells stay short,
+        // so that they show which errors had already begun.
+        let aged_until = match (later_changes.first(), self.watched_since) {
+            (Some(next_change), Some(watched_since)) if *next_change >= watched_since => {
+                *next_change
+            }
             _ => self.now,
         };
-        let age_ms = end.since(time);
-        let max_ms = if age_ms < FINE_AGE_MS {
-            age_ms / 2
-        } else {
-            age_ms
-        };
-        let length_ms: u64 = 1 << max_ms.max(MIN_CELL_MS).ilog2();
-
-        let start = Timestamp(time.0 - time.0 % length_ms);
-        earlier
-            .last()
-            .map_or(start, |change| start.max(change.plus_ms(1)))
+        let length_ms = cell_length_ms(aged_until.since(time));
+        let aligned_start = Timestamp(time.0 - time.0 % length_ms);
+        match earlier_changes.last() {
+            Some(previous_change) => aligned_start.max(previous_change.plus_ms(1)),
+            None => aligned_start,
+        }
     }
+}
+
+/// The length of a cell of this age, rounded down to a power of two.
+fn cell_length_ms(age_ms: u64) -> u64 {
+    let max_ms = if age_ms < FINE_AGE_MS {
+        age_ms / 2
+    } else {
+        age_ms
+    };
+    1 << max_ms.max(MIN_CELL_MS).ilog2()
 }

@@ -1,4 +1,8 @@
 //! Sums the answers on the routes of one change, and chooses the routes that its report lists.
+//!
+//! An *answer* is a response of Kong, and a *change* is a rollout whose effect on traffic is
+//! watched. A report has room for [`MAX_LISTED_ROUTES`]. It prefers the routes whose statuses or
+//! times differ most from those before the change, and then the busiest.
 
 use std::cmp::Reverse;
 
@@ -21,11 +25,20 @@ pub(super) struct ChangeSums {
     routes: Vec<RouteSums>,
 }
 
+/// The answers of one route, before the change and since.
 #[derive(Debug, Default)]
 struct RouteSums {
     before: RouteCounts,
     since: RouteCounts,
+    /// The change affects every request of the route, not only some.
     is_certain: bool,
+}
+
+/// Which routes a report lists.
+pub(super) struct RouteChoice {
+    pub keys: Vec<RouteKey>,
+    /// The highest rank among the routes that had answers, but found no room.
+    pub highest_omitted: Option<Rank>,
 }
 
 impl ChangeSums {
@@ -66,8 +79,8 @@ impl ChangeSums {
         }
     }
 
-    /// Returns the routes to list, and the highest rank among the other routes with answers.
-    pub fn choose_routes(&self) -> (Vec<RouteKey>, Option<Rank>) {
+    /// Chooses the routes of the highest ranks among those that had answers.
+    pub fn choose_routes(&self) -> RouteChoice {
         let answered = self
             .routes
             .iter()
@@ -77,20 +90,25 @@ impl ChangeSums {
         let mut ranked = Vec::with_capacity(self.routes.len());
         ranked.extend(answered);
         if ranked.len() > MAX_LISTED_ROUTES {
+            // Cheaper than sorting: the best routes come first, followed by the next best one.
             ranked.select_nth_unstable(MAX_LISTED_ROUTES);
         }
         let listed = ranked.iter().take(MAX_LISTED_ROUTES).map(|(_, key)| *key);
-        let first_omitted = ranked
+        let highest_omitted = ranked
             .get(MAX_LISTED_ROUTES)
             .map(|(Reverse(rank), _)| *rank);
-        (listed.collect(), first_omitted)
+        RouteChoice {
+            keys: listed.collect(),
+            highest_omitted,
+        }
     }
 }
 
-/// How much a route deserves a place in a report.
+/// How much a route deserves a place in a report. Ranks are compared field by field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// The G statistic of its most significant difference; 0 if chance explains them all.
+    /// The G statistic of the share that rose most clearly. The higher it is, the less likely is
+    /// chance. 0 if chance explains every rise.
     difference: u64,
     answers_since: u64,
     answers_before: u64,
@@ -98,10 +116,11 @@ pub(super) struct Rank {
 
 impl Rank {
     fn of(&RouteSums { before, since, .. }: &RouteSums) -> Self {
+        let no_margin = 0.0;
         let difference = list_shares(since)
             .zip(list_shares(before))
             .filter(|(since, _)| since.hits > 0)
-            .filter(|(since, before)| since.exceeds(*before, 0.0, Significance::Weak))
+            .filter(|(since, before)| since.exceeds(*before, no_margin, Significance::Weak))
             .map(|(since, before)| since.g_statistic(before) as u64)
             .max();
         Self {

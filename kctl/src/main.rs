@@ -1,64 +1,6 @@
-//! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
+//! The executable. Its code is a library, because Cargo starts to compile a library before the
+//! dependencies are finished.
 
-mod allocator;
-mod cli;
-mod client;
-mod command_context;
-mod command_effect;
-mod commands;
-mod complete;
-mod confirmation;
-mod context;
-mod fail;
-mod file;
-mod instance;
-mod lint;
-mod local;
-mod output;
-mod paths;
-mod progress;
-mod query;
-mod setup;
-mod usage;
-
-use std::ffi::OsString;
-use std::path::Path;
-use std::process::ExitCode;
-
-use kctl_kong::servers::keeper;
-
-fn main() -> ExitCode {
-    let mut args: Vec<_> = std::env::args_os().collect();
-    if kctl_sandbox::kong::is_invoked() {
-        return kctl_sandbox::kong::main(args);
-    }
-    // Packages install the daemons as links to this executable.
-    match args
-        .first()
-        .and_then(|program| Path::new(program).file_name()?.to_str())
-    {
-        Some("kctl-control-plane") => return run_member(args),
-        Some("kctl-node-agent") => return run_agent(args),
-        Some(keeper::PROGRAM) => {
-            allocator::tune_for_agent();
-            return keeper::main(&args);
-        }
-        _ => {}
-    }
-    match args.get(1).and_then(|a| a.to_str()) {
-        Some("control-plane") => run_member(args.split_off(1)),
-        Some(lint::SANDBOX_SUBCOMMAND) => lint::main(),
-        Some("node-agent") => run_agent(args.split_off(1)),
-        _ => commands::run(args),
-    }
-}
-
-fn run_member(args: Vec<OsString>) -> ExitCode {
-    allocator::tune_for_member();
-    kctl_control_plane::main(args)
-}
-
-fn run_agent(args: Vec<OsString>) -> ExitCode {
-    allocator::tune_for_agent();
-    kctl_node_agent::main(args)
+fn main() -> std::process::ExitCode {
+    kctl::main()
 }

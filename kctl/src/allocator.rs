@@ -10,11 +10,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PURGE_DELAY_OPTION: i32 = 15;
 const PURGE_DELAY_MS: std::ffi::c_long = 10;
 
-/// An environment variable with which a new process reserves no address space in advance. By
-/// default mimalloc reserves 1 GiB, and a limit on address space that is set later does not cover
-/// what it allocates there.
-pub const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
-
 /// Like [`tune_for_agent`], and turns huge pages off: a burst of agents leaves them mostly empty.
 pub fn tune_for_member() {
     // A kernel without this switch keeps its behaviour.

@@ -11,8 +11,6 @@ mod confirmation;
 mod context;
 mod fail;
 mod file;
-mod instance;
-mod lint;
 mod local;
 mod output;
 mod paths;
@@ -48,7 +46,7 @@ pub fn main() -> ExitCode {
     }
     match args.get(1).and_then(|a| a.to_str()) {
         Some("control-plane") => run_member(args.split_off(1)),
-        Some(lint::SANDBOX_SUBCOMMAND) => lint::main(),
+        Some(kctl_lint::SANDBOX_SUBCOMMAND) => kctl_lint::main(),
         Some("node-agent") => run_agent(args.split_off(1)),
         _ => commands::run(args),
     }

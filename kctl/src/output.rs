@@ -198,15 +198,6 @@ pub fn prefix_lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> St
         .collect()
 }
 
-/// `FILE:LINE: ` before a message, as far as they are known.
-pub fn format_location(file: &str, line: usize) -> String {
-    match (file, line) {
-        ("", _) => String::new(),
-        (file, 0) => format!("{file}: "),
-        (file, line) => format!("{file}:{line}: "),
-    }
-}
-
 /// Aligns the columns; each is as wide as its widest cell.
 pub fn render_table(table: &[Vec<String>]) -> String {
     let columns = table.iter().map(Vec::len).max().unwrap_or(0);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kctl_lint::{KongTarget, Policy, parse_policy};
 use kctl_shared::digest::Digest;
 use kctl_shared::nginx::NginxSetting;
 
@@ -14,7 +15,6 @@ use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, Ve
 use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::complete;
-use crate::lint::{KongTarget, Policy, parse_policy};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {

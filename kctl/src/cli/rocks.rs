@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kctl_lint::KongTarget;
 
 use crate::complete;
-use crate::lint::KongTarget;
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct ServerArgs {

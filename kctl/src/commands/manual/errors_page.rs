@@ -4,7 +4,6 @@ use kctl_shared::codes::{self, Entry};
 use kctl_shared::plural;
 
 use super::{anchor, escape_cell};
-use crate::lint;
 
 const HEAD: &str = "\
 # Codes
@@ -106,7 +105,7 @@ fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
 }
 
 fn render_row(entry: &Entry) -> String {
-    let level = lint::default_level(&entry.code)
+    let level = kctl_lint::default_level(&entry.code)
         .map(|level| format!(" {level} |"))
         .unwrap_or_default();
     format!(

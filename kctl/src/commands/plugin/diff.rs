@@ -2,6 +2,8 @@
 
 mod fields;
 
+use kctl_lint::instance::Changes;
+use kctl_lint::{Fields, inspect};
 use kctl_package::diff::{self, FileChange};
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
@@ -15,8 +17,6 @@ use super::{catalogue, release};
 use crate::cli::{PluginDiffArgs, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::instance::Changes;
-use crate::lint::{Fields, inspect};
 pub use fields::FieldChange;
 
 #[derive(Serialize)]

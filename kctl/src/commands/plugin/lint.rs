@@ -4,6 +4,7 @@
 
 pub mod installed;
 
+use kctl_lint::{KongTarget, LintReport, Policy};
 use kctl_package::{
     LoadOptions, LoadedPackage, OtherRelease, Package, find_clashes, parse_plugin_name,
 };
@@ -16,7 +17,6 @@ use super::source::pack;
 use crate::cli::{Format, LintArgs};
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
-use crate::lint::{self, KongTarget, LintReport, Policy};
 use crate::output::Printer;
 use crate::query::all_plugins;
 
@@ -61,9 +61,11 @@ pub async fn run(
         .collect();
 
     match printer.format {
-        Format::Sarif => printer.print_text(&format!("{:#}\n", lint::render_sarif(&reports)))?,
+        Format::Sarif => {
+            printer.print_text(&format!("{:#}\n", kctl_lint::render_sarif(&reports)))?
+        }
         Format::Table | Format::Wide => {
-            printer.print_text(&lint::render_text(
+            printer.print_text(&kctl_lint::render_text(
                 &reports,
                 args.notes || printer.format == Format::Wide,
             ))?;
@@ -118,7 +120,7 @@ impl SourceLinter<'_> {
     }
 
     fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
-        let report = lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+        let report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
         Ok(match self.kong.ensure_not_bundled(&loaded.package.plugin) {
             Ok(()) => LintedPlugin {
                 report,
@@ -143,7 +145,7 @@ impl SourceLinter<'_> {
         };
         let report = match pack(self.source, &without_rockspec) {
             Ok(loaded) if fault.code.is_about(Topic::Rockspec) => {
-                let report = lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+                let report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
                 LintReport::with_pack_error(fault, report)
             }
             _ => LintReport::from_pack_error(fault, name, self.kong),

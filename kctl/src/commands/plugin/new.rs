@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use kctl_lint::KongTarget;
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -11,7 +12,6 @@ use serde::Serialize;
 
 use crate::cli::NewArgs;
 use crate::fail::Outcome;
-use crate::lint::KongTarget;
 use crate::output::{Printer, prefix_lines};
 
 const HANDLER: &str = r#"local Handler = {

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use kctl_lint::SandboxEvaluator;
 use kctl_package::go::Dump;
 use kctl_package::{LoadOptions, Package, load};
 use kctl_shared::codes::Code;
@@ -15,7 +16,6 @@ use crate::cli::{PackFormat, PullArgs};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::file;
-use crate::lint::SandboxEvaluator;
 
 #[derive(Serialize)]
 struct PullOutput {

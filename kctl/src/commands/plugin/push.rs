@@ -5,6 +5,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use kctl_lint::SandboxEvaluator;
 use kctl_rocks::{MANIFESTS, Manifest, RockFile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -15,7 +16,6 @@ use serde::Serialize;
 use crate::cli::PushArgs;
 use crate::fail::Outcome;
 use crate::file;
-use crate::lint::SandboxEvaluator;
 use crate::output::Printer;
 
 /// The manifests that every server gets. The others are updated only where they exist.

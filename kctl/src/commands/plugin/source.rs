@@ -11,6 +11,7 @@ mod plan;
 
 use std::path::Path;
 
+use kctl_lint::{KongTarget, LintReport, SandboxEvaluator, format_location, instance};
 use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
 use kctl_shared::fault::Fault;
 use kctl_source::{
@@ -18,10 +19,9 @@ use kctl_source::{
 };
 
 use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
+use crate::context;
 use crate::fail::Outcome;
-use crate::lint::{self, KongTarget, LintReport, SandboxEvaluator};
-use crate::output::{format_location, plain_note};
-use crate::{context, instance};
+use crate::output::plain_note;
 pub use destination::Destination;
 pub use lock::NewLock;
 
@@ -195,7 +195,7 @@ pub fn lint_silently(
     let mut reports = Vec::new();
     for kong in kongs {
         KongTarget::from(kong).ensure_not_bundled(&loaded.package.plugin)?;
-        let report = lint::check_package(loaded, kong, &args.policy)?;
+        let report = kctl_lint::check_package(loaded, kong, &args.policy)?;
         let Some(error) = report.first_error() else {
             reports.push(report);
             continue;

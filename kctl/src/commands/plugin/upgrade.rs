@@ -8,6 +8,7 @@
 
 use std::path::Path;
 
+use kctl_lint::instance::Changes;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -23,7 +24,6 @@ use crate::cli::{InstallArgs, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::commands::config::apply;
 use crate::fail::{CliError, Outcome};
-use crate::instance::Changes;
 use crate::query::{get_plugin, group_plugins};
 
 pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{Secrets, contains_mask, is_masked};
+use kctl_lint::{Objection, UnknownSchema, ValueVerdict};
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -21,7 +22,6 @@ use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::InstallOptions;
 use crate::commands::plugin::install::check::find_kongs_to_lint_for;
 use crate::fail::Outcome;
-use crate::lint::{self, Objection, UnknownSchema, ValueVerdict};
 
 /// The schemas that the installs change, by plugin. Kong's own validator covers all others.
 #[derive(Default)]
@@ -70,7 +70,7 @@ impl Schemas {
             let reading = if lint.no_lint {
                 Err(UnknownSchema::new("--no-lint skips it".to_owned()))
             } else {
-                lint::read_schema(&loaded, &kong)?
+                kctl_lint::read_schema(&loaded, &kong)?
             };
             let name = install.plugin.clone();
             let files = match &reading {
@@ -211,7 +211,7 @@ impl NewSchema {
     fn judge(&self, bodies: &[Value]) -> Outcome<Vec<ValueVerdict>> {
         let texts: Vec<String> = bodies.iter().map(Value::to_string).collect();
         let distinct = Vec::from_iter(BTreeSet::from_iter(texts.clone()));
-        let verdicts = lint::validate_values(&self.loaded, &self.kong, &distinct)?;
+        let verdicts = kctl_lint::validate_values(&self.loaded, &self.kong, &distinct)?;
         let by_text: BTreeMap<_, _> = distinct.iter().zip(verdicts).collect();
         Ok(bodies
             .iter()

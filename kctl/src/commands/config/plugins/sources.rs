@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kctl_kong_config::deck::PluginRequirement;
+use kctl_lint::instance::Changes;
 use kctl_package::Package;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
@@ -18,7 +19,6 @@ use kctl_source::{Options, PluginChoice, Reference, Request, Servers};
 use crate::commands::plugin::release;
 use crate::commands::plugin::source::Terminal;
 use crate::fail::Outcome;
-use crate::instance::Changes;
 
 /// Entries that are fetched and resolved together.
 pub struct EntryBatch<'a> {

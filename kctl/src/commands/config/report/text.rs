@@ -2,13 +2,14 @@
 
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck::FilePosition;
+use kctl_lint::format_location;
 use kctl_shared::attention::{MAX_NAMED, join_names};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::ConfigChange;
 
 use super::{DiffOutput, ProblemOutput};
 use crate::commands::config::plan::releases::{DroppedValue, Install, Removal};
-use crate::output::{adapt_suggestions, fold, format_location, group_by_key, is_many};
+use crate::output::{adapt_suggestions, fold, group_by_key, is_many};
 
 impl DiffOutput {
     pub fn render(&self) -> String {

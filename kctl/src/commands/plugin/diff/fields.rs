@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use kctl_lint::{Attributes, Fields};
 use kctl_package::diff::Change;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::lint::{Attributes, Fields};
 
 /// These attributes decide whether existing configurations stay valid, so they are listed first.
 const MAIN_ATTRIBUTES: [&str; 3] = ["type", "required", "default"];

@@ -14,6 +14,7 @@ use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::installation::locate;
 use kctl_kong::logs::kong_messages;
 use kctl_kong_adapter::Kong;
+use kctl_lint::{KongTarget, format_location};
 use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -26,8 +27,6 @@ use super::tree::Tree;
 use crate::cli::{ExportPreflight, LintPolicyArgs};
 use crate::commands::plugin::{install, machine_kong, source};
 use crate::fail::Outcome;
-use crate::lint::KongTarget;
-use crate::output::format_location;
 
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.

@@ -3,6 +3,8 @@
 //!
 //! An *instance* is a copy of a plugin that is installed under another name.
 
+use kctl_lint::KongTarget;
+use kctl_lint::instance::Changes;
 use kctl_package::go::ServerOptions;
 use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes, vault};
 use kctl_shared::attention::join_names;
@@ -17,8 +19,6 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{sign, source};
 use crate::fail::{CliError, Outcome};
-use crate::instance::Changes;
-use crate::lint::KongTarget;
 use crate::output::{fold, is_many, merge_facts, plain_note, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
 

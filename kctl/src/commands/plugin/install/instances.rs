@@ -6,6 +6,8 @@
 //! [`Changes::of`] reads both from a package: the `original` plugin's name, and the `priority`. In
 //! a [`Source`], `choice.instance` is the value of `--as`.
 
+use kctl_lint::instance;
+use kctl_lint::instance::Changes;
 use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
@@ -17,7 +19,6 @@ use kctl_source::Source;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{catalogue, release};
-use crate::instance::{self, Changes};
 use crate::output::plain_note;
 use crate::query::group_plugins;
 

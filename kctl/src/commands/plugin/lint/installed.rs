@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_lint::{KongTarget, LintReport, UpgradeCheck, Verdict};
 use kctl_package::Package;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -19,7 +20,6 @@ use crate::cli::{Format, LintArgs};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::release;
 use crate::fail::{CliError, Outcome};
-use crate::lint::{self, KongTarget, LintReport, UpgradeCheck, Verdict};
 use crate::query::{all_nodes, all_plugins};
 
 #[derive(Serialize)]
@@ -151,7 +151,7 @@ fn print_reports(
     match ctx.printer.format {
         Format::Sarif => ctx
             .printer
-            .print_text(&format!("{:#}\n", lint::render_sarif(&lint_reports)))?,
+            .print_text(&format!("{:#}\n", kctl_lint::render_sarif(&lint_reports)))?,
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
             let with_groups = group_count > 1;
@@ -294,11 +294,9 @@ fn render_text(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) 
         if with_groups {
             out.push_str(&format!("GROUP {}\n", group_reports[0].group));
         }
-        out.extend(
-            group_reports
-                .iter()
-                .map(|installed| lint::render_text(std::slice::from_ref(&installed.report), notes)),
-        );
+        out.extend(group_reports.iter().map(|installed| {
+            kctl_lint::render_text(std::slice::from_ref(&installed.report), notes)
+        }));
         out.push('\n');
     }
     out

@@ -1,5 +1,6 @@
 //! Tells the dependency solver what the group that will run the plugins already has.
 
+use kctl_lint::KongTarget;
 use kctl_package::{KnownKong, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -9,7 +10,6 @@ use kctl_source::PUBLIC_SERVER;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::{catalogue, release};
 use crate::confirmation;
-use crate::lint::KongTarget;
 use crate::query::{group_kongs, group_plugins};
 
 pub struct Destination<'a> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kctl_kong::scratch::rehearsal::Confinement;
+use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -18,7 +19,6 @@ use crate::commands::plugin::export::{Release, check_no_conflicts};
 use crate::commands::plugin::install;
 use crate::commands::plugin::source::{Destination, NewLock};
 use crate::fail::{CliError, Outcome};
-use crate::lint::KongTarget;
 
 pub struct Input {
     /// The plugin's `config`.

@@ -13,6 +13,7 @@ use kctl_kong::installation::locate;
 use kctl_kong::scratch::preflight::PreflightRunner;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
 use kctl_kong_adapter::{Kong, Limits};
+use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
@@ -20,7 +21,6 @@ use tempfile::TempDir;
 
 use crate::commands::plugin::machine_kong;
 use crate::fail::Outcome;
-use crate::lint::KongTarget;
 
 /// The user's `KONG_*` settings are meant for another Kong, so a trial takes none of them.
 static NO_SETTINGS: Environment = Environment::new();

@@ -1,12 +1,12 @@
 //! Makes up the gateway of a trial, which has one route for every path, and its requests. Pure.
 
+use kctl_lint::Schema;
 use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use serde_json::{Value, json};
 
 use crate::commands::config::edit::remove_field;
-use crate::lint::Schema;
 
 /// The name of the service and of the route.
 const NAME: &str = "try";

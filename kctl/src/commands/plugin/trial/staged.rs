@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kctl_kong::scratch::rehearsal::{GoPlugin, Setup};
+use kctl_lint::Schema;
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -17,7 +18,6 @@ use crate::commands::plugin::export::image::BaseImage;
 use crate::commands::plugin::export::tree::Tree;
 use crate::commands::plugin::machine_kong::render_conf;
 use crate::fail::Outcome;
-use crate::lint::{self, Schema};
 
 /// The tried plugin and its dependencies, in a temporary Lua tree.
 pub struct Staged<'a> {
@@ -39,7 +39,7 @@ impl<'a> Staged<'a> {
         tree.write_files(&dir)?;
         Ok(Self {
             loaded,
-            schema: lint::inspect(loaded)?.schema.ok(),
+            schema: kctl_lint::inspect(loaded)?.schema.ok(),
             packages: Vec::from_iter(releases.iter().map(|release| &release.loaded.package)),
             tree,
             dir,

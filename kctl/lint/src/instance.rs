@@ -20,7 +20,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
-use crate::lint::{Inspection, inspect};
+use crate::{Inspection, inspect};
 
 /// Modules that define something that can exist only once in a Kong, and what that is.
 const SINGLETONS: [(&str, &str); 6] = [

@@ -7,12 +7,17 @@
 //! 3. [`report`] applies the [`rules`] and the user's policies, and [`show`] formats the result.
 //!
 //! A plugin can harm only its own child process; a child that dies is a finding.
+//!
+//! [`instance`] rewrites a plugin for `--as` and `--priority`, and loads the result in the same way.
+//!
+//! May use: `kctl-shared`, `kctl-package`, `kctl-sandbox`.
 
 mod check;
 mod child;
 mod dicts;
 mod go_plugin;
 mod inspect;
+pub mod instance;
 mod isolated;
 mod job;
 mod report;
@@ -32,7 +37,7 @@ pub use isolated::main;
 pub use report::{LintReport, Verdict};
 pub use rockspec::SandboxEvaluator;
 pub use rules::{Policy, default_level, parse_policy};
-pub use show::{render_sarif, render_text};
+pub use show::{format_location, render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;
 pub use values::{Objection, UnknownSchema, ValueVerdict, read_schema, validate_values};

@@ -14,7 +14,7 @@ use kctl_package::{KnownKong, Require, Scan, module_name};
 use kctl_shared::codes::Code;
 
 use super::{Sources, plugin_of};
-use crate::lint::job::RawFinding;
+use crate::job::RawFinding;
 
 /// How the plugin uses one of its files on this version of Kong.
 #[derive(Clone, Copy)]

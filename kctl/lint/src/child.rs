@@ -8,7 +8,6 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use super::job::{ChildMessage, Job};
-use crate::allocator;
 
 /// The hidden subcommand that runs the child.
 pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
@@ -16,6 +15,10 @@ pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
 const DEADLINE: Duration = Duration::from_secs(6);
 /// Limit for a child's output, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
+/// An environment variable with which a new process reserves no address space in advance. By
+/// default mimalloc reserves 1 GiB, and a limit on address space that is set later does not cover
+/// what it allocates there.
+const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
 const SIGKILL: i32 = 9;
 const SIGXCPU: i32 = 24;
 
@@ -56,7 +59,7 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let mut child = Command::new(std::env::current_exe()?)
         .arg(SANDBOX_SUBCOMMAND)
         .env_clear()
-        .envs([allocator::NO_RESERVE])
+        .envs([NO_RESERVE])
         .current_dir("/")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

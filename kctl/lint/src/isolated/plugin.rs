@@ -19,10 +19,10 @@ use mlua::{FromLuaMulti, Function, Lua, StdLib, Table, Value as LuaValue};
 
 use super::LineSink;
 use super::vm::{self, Budget};
-use crate::lint::job::{ChildMessage, FileHeader, PluginJob, RawFinding};
-use crate::lint::scan::Sources;
-use crate::lint::slips::{self, Facts};
-use crate::lint::target::KongTarget;
+use crate::job::{ChildMessage, FileHeader, PluginJob, RawFinding};
+use crate::scan::Sources;
+use crate::slips::{self, Facts};
+use crate::target::KongTarget;
 
 /// Limit for each loaded module. Plugins need some thousands.
 const MAX_INSTRUCTIONS: u64 = 20_000_000;

@@ -8,7 +8,7 @@ use super::Facts;
 use super::flow::{Flow, Value};
 use super::program::{Access, Kind, Node, Program};
 use super::spelling::find_closest;
-use crate::lint::job::RawFinding;
+use crate::job::RawFinding;
 
 /// Globals that exist only sometimes: LuaSocket's `ltn12`, a placeholder, globals of other
 /// versions of Lua or Kong, and the usual switch for tests.

@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 
 use super::report::{Finding, LintReport, Verdict};
 use super::rules::{self, Severity};
-use crate::output::format_location;
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `show_notes` is set.
 pub fn render_text(reports: &[LintReport], show_notes: bool) -> String {
@@ -141,4 +140,13 @@ fn to_uri(path: &str) -> String {
             }
         })
         .collect()
+}
+
+/// `FILE:LINE: ` before a message, as far as they are known.
+pub fn format_location(file: &str, line: usize) -> String {
+    match (file, line) {
+        ("", _) => String::new(),
+        (file, 0) => format!("{file}: "),
+        (file, line) => format!("{file}:{line}: "),
+    }
 }

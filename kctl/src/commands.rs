@@ -27,12 +27,14 @@ use std::process::ExitCode;
 
 use kctl_shared::codes::Code;
 
-use crate::cli::{Cli, Command, ConfigCommand, Format, PluginCommand};
+use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
 use crate::client::Client;
 use crate::command_context::CommandContext;
+use crate::context_choice::choose_context;
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Format;
 use crate::local;
-use crate::output::Printer;
+use crate::output::{Printer, report_error};
 use crate::usage;
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
@@ -49,7 +51,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         .build()
     {
         Ok(runtime) => runtime,
-        Err(error) => return CliError::from(error).report(),
+        Err(error) => return report_error(CliError::from(error)),
     };
 
     let outcome = match local::Request::of(&cli, &matches) {
@@ -61,7 +63,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => error.report(),
+        Err(error) => report_error(error),
     }
 }
 
@@ -94,7 +96,7 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
     let ctx = || -> Outcome<CommandContext> {
         let client = match &local_client {
             Some(client) => client.clone(),
-            None => Client::new(crate::context::resolve(&cli.global)?)?,
+            None => Client::new(choose_context(&cli.global)?)?,
         };
         Ok(CommandContext { client, printer })
     };

@@ -11,25 +11,14 @@ use kctl_shared::proto::v1::{
 };
 use tonic::Status;
 
-use crate::cli::Global;
 use crate::client::{Api as _, Client, Connection, GroupApi, NodeApi, OperationApi, PluginApi};
-use crate::context;
+use crate::context_choice::choose_context;
+use crate::global_flags::Global;
 
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many operations are offered, the newest first.
 const MAX_OPERATIONS: u32 = 20;
-
-pub fn contexts() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| {
-        to_sorted_candidates(
-            context::load_file()
-                .unwrap_or_default()
-                .contexts
-                .into_keys(),
-        )
-    })
-}
 
 pub fn plugins() -> ArgValueCandidates {
     from_cluster(async |connection| {
@@ -124,7 +113,7 @@ where
 {
     let try_fetch = move || {
         let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-        let client = Client::new(context::resolve(&parse_connection_flags(words)?).ok()?).ok()?;
+        let client = Client::new(choose_context(&parse_connection_flags(words)?).ok()?).ok()?;
 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

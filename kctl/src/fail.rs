@@ -1,12 +1,8 @@
 //! How a command fails: the error message and the exit code.
 
-use std::process::ExitCode;
-
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_source::FetchError;
-
-use crate::output::note;
 
 #[derive(Debug)]
 pub enum CliError {
@@ -106,7 +102,7 @@ impl CliError {
     }
 
     /// The exit code; [`EXIT_CODES`] has the meaning of each.
-    fn exit_code(&self) -> u8 {
+    pub fn exit_code(&self) -> u8 {
         match self {
             Self::OperationFailed => 3,
             Self::LintErrors | Self::ProblemsFound { errors: true } => 1,
@@ -118,19 +114,6 @@ impl CliError {
             Self::Usage(_) => 64,
             Self::Fault(fault) => exit_code(fault),
         }
-    }
-
-    /// Prints the error to standard error and returns the exit code.
-    pub fn report(self) -> ExitCode {
-        if let Self::Usage(fault) | Self::Fault(fault) = &self {
-            note!("✖ {}", fault.message);
-            if fault.hint.is_empty() {
-                note!("  {}", fault.code);
-            } else {
-                note!("  {}   {}", fault.code, fault.hint);
-            }
-        }
-        ExitCode::from(self.exit_code())
     }
 }
 

@@ -1,4 +1,9 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
+//!
+//! May use: `kctl-agent-core`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-core`,
+//! `kctl-doctor`, `kctl-host`, `kctl-kong`, `kctl-kong-adapter`, `kctl-kong-config`, `kctl-lint`,
+//! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-rehearsal`, `kctl-rocks`,
+//! `kctl-sandbox`, `kctl-shared`, `kctl-source`, `kctl-storage`.
 
 mod allocator;
 mod cli;
@@ -9,8 +14,10 @@ mod commands;
 mod complete;
 mod confirmation;
 mod context;
+mod context_choice;
 mod fail;
 mod file;
+mod global_flags;
 mod local;
 mod output;
 mod paths;

@@ -12,11 +12,12 @@ mod suggestions;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::{Format, Global};
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::{Format, Global};
 pub use fold::{MAX_WIDTH, fold, fold_to};
 pub use groups::{group_by_key, is_many, merge_facts};
 #[cfg(test)]
@@ -172,6 +173,19 @@ pub fn write(bytes: &[u8]) -> Outcome {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(CliError::OutputClosed),
         written => Ok(written?),
     }
+}
+
+/// Prints the error to standard error and returns the exit code.
+pub fn report_error(error: CliError) -> ExitCode {
+    if let CliError::Usage(fault) | CliError::Fault(fault) = &error {
+        note!("✖ {}", fault.message);
+        if fault.hint.is_empty() {
+            note!("  {}", fault.code);
+        } else {
+            note!("  {}   {}", fault.code, fault.hint);
+        }
+    }
+    ExitCode::from(error.exit_code())
 }
 
 /// Prints warnings to standard error, because scripts read standard output.

@@ -27,11 +27,12 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use reqwest::Url;
 
+use crate::host::Host;
 use crate::origins::Origins;
 use crate::rocks::{
     self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers, WantedBy,
 };
-use crate::{Host, Options, PluginChoice, Reference, Request, Source, bundled, download};
+use crate::{Options, PluginChoice, Reference, Request, Source, bundled, download};
 
 /// The sources on disk. Dropping this deletes the downloads.
 #[derive(Debug)]

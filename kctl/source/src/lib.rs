@@ -17,6 +17,7 @@ mod bundled;
 mod dependencies;
 mod download;
 mod fetch;
+mod host;
 mod origins;
 mod plugins;
 mod reference;
@@ -25,29 +26,11 @@ mod request;
 mod rocks;
 mod source;
 
-use kctl_package::Evaluator;
-use kctl_shared::fault::Fault;
-
 pub use dependencies::{Destination, Resolution};
 pub use fetch::{FetchError, FetchedSources};
+pub use host::{Config, Host};
 pub use origins::find_installed;
 pub use reference::Reference;
 pub use request::{Options, PluginChoice, Request};
-pub use rocks::{Config, Offer, PUBLIC_SERVER, Rock, Server, Servers, describe, is_rockspec};
+pub use rocks::{Offer, PUBLIC_SERVER, Rock, Server, Servers, describe, is_rockspec};
 pub use source::Source;
-
-/// The program that uses this crate.
-pub trait Host: std::fmt::Debug {
-    /// Runs rockspecs.
-    fn lua(&self) -> &dyn Evaluator;
-
-    /// # Errors
-    /// `CONFIG_INVALID`.
-    fn config(&self) -> Result<Config, Fault>;
-
-    /// Reports that a download begins.
-    fn report_download(&self, url: &str);
-
-    /// Warns of a server or file that the command does without.
-    fn report_skipped(&self, what: &str);
-}

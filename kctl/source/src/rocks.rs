@@ -23,4 +23,4 @@ pub use catalog::{
 };
 pub use lock_file::LockFile;
 pub use server::Server;
-pub use servers::{Config, Offer, PUBLIC_SERVER, Servers};
+pub use servers::{Offer, PUBLIC_SERVER, Servers};

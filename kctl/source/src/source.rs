@@ -18,8 +18,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::RockOrigin;
 
+use crate::host::Host;
 use crate::rocks::PublishedRock;
-use crate::{Host, Options, PluginChoice, build};
+use crate::{Options, PluginChoice, build};
 
 #[derive(Clone, Debug)]
 pub struct Source {

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::change::{ReasonArgs, parse_duration};
 use crate::complete;
+use crate::global_flags::complete_contexts;
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
@@ -130,13 +131,13 @@ pub enum ContextCommand {
     /// Make a context the current one.
     Use {
         /// Its name.
-        #[arg(add = complete::contexts())]
+        #[arg(add = complete_contexts())]
         name: String,
     },
     /// Create or change a context.
     Set {
         /// Its name.
-        #[arg(add = complete::contexts())]
+        #[arg(add = complete_contexts())]
         name: String,
         /// gRPC URL of a member; repeatable.
         #[arg(long = "endpoint", value_name = "URL", required = true)]

@@ -10,12 +10,14 @@ use std::io::IsTerminal as _;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
 
-use crate::cli::{AuthCommand, Global, LoginArgs};
+use crate::cli::{AuthCommand, LoginArgs};
 use crate::client::{AuthApi, Client};
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::context::{self, Context};
+use crate::context_choice::{choose_name, choose_name_for_login, token_from_environment};
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Global;
 use crate::output::format_time;
 use crate::query::{get_cluster, who_am_i};
 
@@ -58,7 +60,7 @@ fn describe(caller: &CallerView) -> String {
 
 /// Takes the token from the command line, the environment, a prompt or standard input.
 fn read_token(token: Option<String>) -> Outcome<String> {
-    if let Some(token) = token.or(context::token_from_environment()?) {
+    if let Some(token) = token.or(token_from_environment()?) {
         return Ok(token.trim().to_owned());
     }
     if std::io::stdin().is_terminal() {
@@ -69,7 +71,7 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
 pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
-    let name = context::choose_name(global)?;
+    let name = choose_name(global)?;
     let stored_context = context::load_file()?.contexts.remove(&name);
     let has_explicit_url = args.url.is_some() || !global.server.is_empty();
     let endpoints = match args.url {
@@ -90,7 +92,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let parsed_token = token.parse()?;
     // A URL may belong to another cluster than the current context, whose token must not be lost.
     let name = if has_explicit_url {
-        context::choose_name_for_login(global, &endpoints[0], &parsed_token)?
+        choose_name_for_login(global, &endpoints[0], &parsed_token)?
     } else {
         name
     };
@@ -139,7 +141,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
 async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
     // The token is deleted from the file even if the control plane cannot revoke it.
     let revocation = ctx.client.unary(AuthApi::logout, LogoutRequest {}).await;
-    let name = context::choose_name(global)?;
+    let name = choose_name(global)?;
     context::edit(|document| {
         if let Some(table) = context::context_table(document, &name).as_table_like_mut() {
             table.remove("token");

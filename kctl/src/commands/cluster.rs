@@ -10,9 +10,10 @@ pub mod status;
 use kctl_shared::certificate::JoinRole;
 
 use super::auth::token;
-use crate::cli::{ClusterCommand, Global, JoinTokenCommand};
+use crate::cli::{ClusterCommand, JoinTokenCommand};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::global_flags::Global;
 use crate::output::Printer;
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use kctl_shared::proto::v1::VersionRequest;
 use serde::Serialize;
 
-use crate::cli::Global;
 use crate::client::{Client, ClusterApi};
-use crate::context;
+use crate::context_choice::choose_context;
 use crate::fail::Outcome;
+use crate::global_flags::Global;
 use crate::output::Printer;
 
 /// The version of the control plane is not worth a long wait.
@@ -22,7 +22,7 @@ struct Versions {
 }
 
 pub async fn run(global: &Global, printer: &Printer) -> Outcome {
-    let server = match context::resolve(global) {
+    let server = match choose_context(global) {
         Ok(context) => {
             let client = Client::new(context)?;
             let call = client.unary(ClusterApi::version, VersionRequest {});

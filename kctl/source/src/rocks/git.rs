@@ -6,7 +6,8 @@ use std::process::Stdio;
 use kctl_package::limits::MAX_COMPRESSED;
 use tokio::process::Command;
 
-use crate::{Host, download};
+use crate::download;
+use crate::host::Host;
 
 /// Prefixes of `source.url`, and what git gets in their place. GitHub no longer answers `git://`.
 const SCHEMES: [(&str, &str); 6] = [

@@ -11,8 +11,8 @@ use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
 
 use super::server::Server;
-use crate::Host;
 use crate::download::{Downloader, Failure, FailureKind};
+use crate::host::Host;
 
 #[derive(Debug, Default)]
 pub struct Index {

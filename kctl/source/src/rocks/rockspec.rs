@@ -15,8 +15,8 @@ use reqwest::Url;
 
 use super::git::Repository;
 use super::server::{self, Server};
-use crate::Host;
 use crate::download::{self, Downloader};
+use crate::host::Host;
 
 /// The endings by which LuaRocks and kctl recognize the sources in a rock.
 const ENDINGS: [&str; 5] = [".tar.gz", ".tgz", ".tar", ".zip", ".lua"];

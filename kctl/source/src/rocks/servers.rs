@@ -26,25 +26,12 @@ use kctl_shared::proto::v1::RockOrigin;
 
 use super::index::Index;
 use super::server::Server;
-use crate::Host;
 use crate::download::{self, Credentials, Downloader, Failure, FailureKind};
+use crate::host::{Config, Host};
 
 pub const PUBLIC_SERVER: &str = "https://luarocks.org";
 /// How many other versions an error suggests.
 const MAX_VERSIONS_SHOWN: usize = 8;
-
-/// What the user's configuration says about rocks servers.
-#[derive(Debug)]
-pub struct Config {
-    /// The servers to use instead of the public one.
-    pub servers: Vec<String>,
-    /// URL of a server → file with its password or token.
-    pub credentials: BTreeMap<String, PathBuf>,
-    /// Relative paths start here.
-    pub directory: PathBuf,
-    /// The error of a configuration that exists but cannot be read. It may name servers.
-    pub unreadable: Option<Fault>,
-}
 
 /// The rocks servers of one command, and what it has read from them so far.
 #[derive(Debug)]

@@ -8,11 +8,12 @@ use std::time::Duration;
 use kctl_shared::proto::v1::EncryptRequest;
 use serde_json::json;
 
-use crate::cli::Global;
 use crate::client::AuthApi;
 use crate::command_context::CommandContext;
 use crate::context::{self, Context};
+use crate::context_choice::choose_name;
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Global;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -23,7 +24,7 @@ pub async fn run(
     force: bool,
     timeout: Duration,
 ) -> Outcome {
-    let name = context::choose_name(global)?;
+    let name = choose_name(global)?;
     let deadline = tokio::time::Instant::now() + timeout;
     let mut last_printed = Vec::new();
 

@@ -27,10 +27,11 @@ use kctl_shared::member_state::MemberRole;
 use kctl_shared::proto::v1::{ClusterView, IdentifyRequest, MemberView};
 use serde::Serialize;
 
-use crate::cli::{Global, MemberInitArgs};
+use crate::cli::MemberInitArgs;
 use crate::client::{Client, ClusterApi};
 use crate::context;
 use crate::fail::Outcome;
+use crate::global_flags::Global;
 use crate::output::Printer;
 use crate::paths::MEMBER_CONFIG;
 use crate::setup;

@@ -17,10 +17,11 @@ use kctl_source::Request;
 use super::change::{compare, confirm, confirm_and_apply};
 use super::files::Files;
 use super::plan::coverage::covers;
-use super::plan::releases::build_removal;
-use super::plan::{self, Plan, Timing, list_deleted_ids};
+use super::plan::releases::{Timing, build_removal};
+use super::plan::{self, Plan, list_deleted_ids};
 use super::plugins::PluginChanges;
-use super::report::{self, DiffOutput, print_error_for_scripts};
+use super::problem::{ONLY_INSTALLED, UNCHANGED, outdated};
+use super::report::{DiffOutput, print_error_for_scripts, read_files_or_report};
 use super::saved_plan;
 use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs, ProgressStyle, TargetArgs};
 use crate::command_context::CommandContext;
@@ -38,7 +39,7 @@ pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
 }
 
 async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
-    let mut files = Files::read(ctx, &args.files)?;
+    let mut files = read_files_or_report(ctx, &args.files)?;
     let mut changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
     if changes.is_empty() {
         return apply_only_configs(ctx, &files, &changes, args, None).await;
@@ -53,7 +54,7 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
         request: saved.request.clone(),
         env_values: saved.env_values.clone(),
         show_env_values: args.files.show_env_values,
-        outcome: report::UNCHANGED,
+        outcome: UNCHANGED,
         lists_plugins: saved.is_forecast(),
         ..Files::default()
     };
@@ -69,7 +70,7 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
         .iter()
         .filter(|change| !saved.deferred.contains(&change.plugin));
     if plan.report.problems.is_empty() && !covers(&saved.changes, &[], due) {
-        return Err(saved_plan::outdated("Kong or its configurations").into());
+        return Err(outdated("Kong or its configurations").into());
     }
     execute(ctx, files, changes, plan, args).await
 }
@@ -176,7 +177,7 @@ async fn execute(
     let mut lock = changes.lock.take();
     for plugins in changes.installs.chunks(MAX_BATCH) {
         install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
-        files.outcome = report::ONLY_INSTALLED;
+        files.outcome = ONLY_INSTALLED;
     }
     lock.map_or(Ok(()), |lock| lock.save())?;
 
@@ -204,10 +205,7 @@ async fn write_planned_configs(
         None
     };
     if args.plan.is_some() && fingerprint.is_none() {
-        return Err(saved_plan::outdated(
-            "the plugins are installed, but their configurations in Kong",
-        )
-        .into());
+        return Err(outdated("the plugins are installed, but their configurations in Kong").into());
     }
     let flow = FlowArgs {
         // Ask again only about changes that the plan did not show.
@@ -307,7 +305,7 @@ pub async fn install_and_apply(
     if args.config.is_empty() {
         return install::run(ctx, args, sources).await;
     }
-    let files = Files::read(
+    let files = read_files_or_report(
         ctx,
         &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
     )?;
@@ -331,7 +329,7 @@ pub async fn install_and_apply(
     }
 
     let files = Files {
-        outcome: report::ONLY_INSTALLED,
+        outcome: ONLY_INSTALLED,
         ..files
     };
     confirm_and_apply(ctx, files.request.clone(), Some(&files), &flow, watch, None).await

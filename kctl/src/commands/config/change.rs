@@ -4,8 +4,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
 use super::files::Files;
+use super::follow;
+use super::problem::outdated;
 use super::report::DiffOutput;
-use super::{follow, saved_plan};
 use crate::cli::{FlowArgs, WatchArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
@@ -35,7 +36,7 @@ pub async fn confirm_and_apply(
     if is_reviewed {
         let comparison = compare_for_change(ctx, &request, watch).await?;
         if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
-            return Err(saved_plan::outdated("Kong or its configurations").into());
+            return Err(outdated("Kong or its configurations").into());
         }
         let report = DiffOutput::new(comparison, files);
         show_warnings(flow.progress, &report.warnings);

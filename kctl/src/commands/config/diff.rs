@@ -4,10 +4,11 @@ use kctl_control_plane::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 
 use super::files::Files;
-use super::plan::releases::Install;
-use super::plan::{self, Timing};
+use super::plan;
+use super::plan::releases::Timing;
+use super::plugin_diff::Install;
 use super::plugins::PluginChanges;
-use super::report::print_error_for_scripts;
+use super::report::{print_error_for_scripts, read_files_or_report};
 use super::saved_plan;
 use crate::cli::{DiffArgs, FlowArgs};
 use crate::command_context::CommandContext;
@@ -31,7 +32,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     // A diff changes nothing, so there is no need to say that after problems.
     let mut files = Files {
         outcome: "",
-        ..Files::read(ctx, &args.files)?
+        ..read_files_or_report(ctx, &args.files)?
     };
     let mut changes =
         PluginChanges::find(ctx, &mut files, &args.plugins, &FlowArgs::default()).await?;

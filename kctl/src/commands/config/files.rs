@@ -12,10 +12,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
-use super::report::{DiffOutput, ProblemOutput, UNCHANGED};
+use super::problem::{ProblemOutput, UNCHANGED};
 use crate::cli::FilesArgs;
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
 
 /// The decK files of one command, merged.
 #[derive(Clone, Default)]
@@ -42,19 +40,8 @@ pub struct Files {
 }
 
 impl Files {
-    /// Reads all files as one configuration. Prints their problems, if any, and fails then.
-    pub fn read(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Self> {
-        match Self::parse(args) {
-            Ok(files) => Ok(files),
-            Err(report) => {
-                report.print(ctx)?;
-                Err(CliError::LintErrors)
-            }
-        }
-    }
-
-    /// The error is a report that has only problems.
-    fn parse(args: &FilesArgs) -> Result<Self, Box<DiffOutput>> {
+    /// Reads all files as one configuration.
+    pub fn read(args: &FilesArgs) -> Result<Self, Vec<ProblemOutput>> {
         if args.files.is_empty() {
             return Ok(Self::default());
         }
@@ -71,21 +58,20 @@ impl Files {
                 .ok()
                 .inspect(|value| used_values.borrow_mut().extend([value.clone()]))
         };
-        let document = deck::read(&sources, &env).map_err(|problems| {
-            DiffOutput::from_problems(problems.into_iter().map(ProblemOutput::from).collect())
-        })?;
+        let document = deck::read(&sources, &env)
+            .map_err(|problems| Vec::from_iter(problems.into_iter().map(ProblemOutput::from)))?;
 
         if args.prune
             && let Some(conflict) = document.prune_conflict
         {
-            return Err(DiffOutput::from_problems(vec![conflict.into()]));
+            return Err(vec![conflict.into()]);
         }
         if let Some(workspace) = &document.workspace
             && workspace != "default"
         {
             let file = sources.first().map_or("", |source| source.name);
             let problem = unsupported_workspace(file, workspace);
-            return Err(DiffOutput::from_problems(vec![problem]));
+            return Err(vec![problem]);
         }
 
         let request = ConfigsRequest {
@@ -190,9 +176,13 @@ fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
 }
 
 /// Returns the name and content of every file in or below `paths`.
-fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Box<DiffOutput>> {
-    let read_error =
-        |path: &Path, error| DiffOutput::from_read_error(path.display().to_string(), &error);
+fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Vec<ProblemOutput>> {
+    let read_error = |path: &Path, error| {
+        vec![ProblemOutput::from_read_error(
+            path.display().to_string(),
+            &error,
+        )]
+    };
     let mut contents = Vec::new();
     for root in paths {
         for path in list_files(root).map_err(|error| read_error(root, error))? {

@@ -30,14 +30,8 @@ use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::adapt_suggestions;
+use releases::Timing;
 use values::Schemas;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Timing {
-    /// The plan is applied later, after decK, and perhaps by another user.
-    Later,
-    Now,
-}
 
 pub struct Plan {
     pub report: DiffOutput,

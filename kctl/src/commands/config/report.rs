@@ -6,20 +6,21 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use kctl_kong_config::deck::{DeckProblem, FilePosition};
+use kctl_kong_config::deck::FilePosition;
 use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView};
 use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
-use super::plan::releases::{Install, Removal};
-use crate::cli::Format;
+use super::plugin_diff::{Install, Removal};
+use super::problem::{ProblemOutput, UNCHANGED};
+use crate::cli::FilesArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Format;
 use crate::output::adapt_suggestions;
 
 #[derive(Debug, Default, Serialize)]
@@ -62,46 +63,6 @@ pub struct DiffOutput {
     pub masked_values: EnvValues,
 }
 
-pub const UNCHANGED: &str = "nothing was changed\n";
-pub const ONLY_INSTALLED: &str =
-    "the plugins are installed, but not configured; correct the file, then: kctl apply -f FILE\n";
-
-#[derive(Debug, Serialize)]
-pub struct ProblemOutput {
-    pub code: Code,
-    pub message: String,
-    #[serde(flatten)]
-    pub place: FilePosition,
-    pub hint: String,
-    /// It goes away once decK has created what the files define.
-    #[serde(skip)]
-    pub awaits_deck: bool,
-}
-
-impl From<DeckProblem> for ProblemOutput {
-    fn from(problem: DeckProblem) -> Self {
-        Self {
-            code: problem.code,
-            message: problem.message,
-            place: problem.place,
-            hint: problem.hint,
-            awaits_deck: false,
-        }
-    }
-}
-
-impl From<Fault> for ProblemOutput {
-    fn from(fault: Fault) -> Self {
-        Self {
-            code: fault.code,
-            message: fault.message,
-            hint: fault.hint,
-            awaits_deck: false,
-            place: FilePosition::default(),
-        }
-    }
-}
-
 impl DiffOutput {
     pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
         let masked_values = match files {
@@ -142,19 +103,6 @@ impl DiffOutput {
             problems,
             ..Self::default()
         })
-    }
-
-    pub fn from_read_error(file: String, error: &std::io::Error) -> Box<Self> {
-        Self::from_problems(vec![ProblemOutput {
-            code: Code::CONFIG_FILE_INVALID,
-            message: format!("cannot read the file: {error}"),
-            place: FilePosition {
-                file,
-                ..FilePosition::default()
-            },
-            hint: "check the path".into(),
-            awaits_deck: false,
-        }])
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
@@ -260,4 +208,12 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
             })?;
     }
     outcome
+}
+
+/// Reads the files of a command. Prints their problems, if any, and fails then.
+pub fn read_files_or_report(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Files> {
+    Files::read(args).or_else(|problems| {
+        DiffOutput::from_problems(problems).print(ctx)?;
+        Err(CliError::LintErrors)
+    })
 }

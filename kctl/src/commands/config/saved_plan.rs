@@ -18,6 +18,7 @@ use super::environment::EnvValues;
 use super::files::Files;
 use super::plan::Plan;
 use super::plugins::PluginChanges;
+use super::problem::{NEW_PLAN, outdated};
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::fail::Outcome;
 use crate::file;
@@ -144,16 +145,6 @@ impl SavedPlan {
         changes.options.allow_shadow.clone_from(&saved.allow_shadow);
         Ok(())
     }
-}
-
-const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
-
-pub fn outdated(what: &str) -> Fault {
-    Fault::new(
-        Code::CONFIG_PLAN_OUTDATED,
-        format!("{what} changed since the plan was made"),
-    )
-    .hint(NEW_PLAN)
 }
 
 fn find_digest(changes: &PluginChanges, plugin: &str) -> Option<String> {

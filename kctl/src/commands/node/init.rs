@@ -33,7 +33,7 @@ use crate::cli::NodeInitArgs;
 use crate::client::{Client, NodeApi};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::Printer;
+use crate::output::{Printer, report_error};
 use crate::paths::AGENT_CONFIG;
 use crate::setup::execute::{self, Role};
 use crate::setup::files::Service;
@@ -148,7 +148,7 @@ async fn try_to_adopt(ctx: Outcome<CommandContext>, local: &LocalPlugins, node: 
             match local.adopt(&ctx.client, node).await {
                 Ok(()) => true,
                 Err(error) => {
-                    let _exit_code = error.report();
+                    let _exit_code = report_error(error);
                     false
                 }
             }

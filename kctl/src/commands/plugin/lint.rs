@@ -14,9 +14,10 @@ use kctl_shared::name::PluginName;
 use kctl_source::Source;
 
 use super::source::pack;
-use crate::cli::{Format, LintArgs};
+use crate::cli::LintArgs;
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Format;
 use crate::output::Printer;
 use crate::query::all_plugins;
 

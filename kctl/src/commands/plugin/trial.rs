@@ -31,7 +31,7 @@ use super::machine_kong::{create_work_dir, unless_interrupted};
 use super::source::NewLock;
 use crate::cli::TryArgs;
 use crate::fail::{CliError, Outcome};
-use crate::output::Printer;
+use crate::output::{Printer, report_error};
 use input::{Input, Packed};
 use kong::TrialKong;
 use report::Report;
@@ -81,7 +81,7 @@ impl Trial<'_> {
                 match async { self.run(&packed?).await }.await {
                     Ok(()) => {}
                     Err(CliError::OutputClosed) => return Err(CliError::OutputClosed),
-                    Err(error) => _ = error.report(),
+                    Err(error) => _ = report_error(error),
                 }
                 eprintln!("… waiting for an edit; Ctrl-C stops\n");
             }

@@ -13,11 +13,11 @@ use kctl_shared::reach::Reach;
 use kctl_shared::suggestion::find_commands;
 use kctl_shared::word::{Tone, mark};
 
-use crate::cli::Format;
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
 use crate::commands::operation;
 use crate::commands::plugin::list::plugin_table;
+use crate::global_flags::Format;
 use crate::output::{Printer, count_states, group_by_key, prefix_lines, sort_naturally};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {

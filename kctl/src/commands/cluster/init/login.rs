@@ -12,11 +12,12 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CreateTokenRequest;
 use serde::Serialize;
 
-use crate::cli::{Global, LoginArgs};
+use crate::cli::LoginArgs;
 use crate::client::Client;
 use crate::commands::auth::{self, token};
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Global;
 use crate::query;
 use crate::setup::join_command;
 use crate::setup::service::POLL_INTERVAL;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kctl_kong_config::compare::Action;
 use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange};
 
-use super::releases::Install;
+use crate::commands::config::plugin_diff::Install;
 
 /// `installed` are the releases that Kong has got since the review.
 pub fn covers<'a>(

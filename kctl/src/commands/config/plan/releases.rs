@@ -1,75 +1,24 @@
 //! The installs and removals of a plan: what they change, and whether the leader would start them.
 
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use kctl_control_plane::state::batch::MAX_BATCH;
 use kctl_package::Package;
-use kctl_package::diff::Change;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{PluginView, RemovePreview, RemoveRequest, RolloutPolicy};
-use kctl_shared::version;
-use serde::Serialize;
 
-use super::Timing;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
+use crate::commands::config::plugin_diff::{ChangedFile, Install, Removal};
 use crate::commands::config::plugins::PluginChanges;
-use crate::commands::plugin::diff::{self, FieldChange};
+use crate::commands::plugin::diff;
 use crate::commands::plugin::install::request_dry_run;
 use crate::commands::plugin::{catalogue, release};
 use crate::fail::Outcome;
 
 const RAISE_VERSION: &str = "raise VERSION in handler.lua or the version of the rockspec, \
     and the plugin's `version` in `_kctl.plugins` if it has one";
-
-#[derive(Debug, Default, Serialize)]
-pub struct Install {
-    pub plugin: String,
-    /// The installed version; empty if there is none.
-    pub from: String,
-    pub to: String,
-    pub digest: String,
-    /// Empty for a first install.
-    pub files: Vec<ChangedFile>,
-    pub fields: Vec<FieldChange>,
-    /// The former and the new priority, if they differ.
-    pub priority: Option<[f64; 2]>,
-    pub dropped: Vec<DroppedValue>,
-    /// The files' values are written before the install, because the release rejects Kong's.
-    pub values_first: bool,
-}
-
-/// A plan ends up in logs and comments, so it has no content of files.
-#[derive(Debug, Serialize)]
-pub struct ChangedFile {
-    pub path: String,
-    pub change: Change,
-}
-
-/// A value in Kong that the release has no field for.
-#[derive(Debug, Serialize)]
-pub struct DroppedValue {
-    pub scope: String,
-    pub path: String,
-    /// JSON.
-    pub old: String,
-}
-
-#[derive(Debug, Serialize)]
-pub struct Removal {
-    pub plugin: String,
-    pub version: String,
-    /// The number of the plugin's configurations in Kong, managed or not. `None` if unknown.
-    pub configurations: Option<usize>,
-}
-
-impl Install {
-    pub fn is_downgrade(&self) -> bool {
-        version::compare(&self.to, &self.from) == Some(Ordering::Less)
-    }
-}
 
 /// # Errors
 /// What the leader would reject the installs for, such as `VERSION_CONFLICT`.
@@ -255,4 +204,11 @@ pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
         reason: install.reason,
         ..RemoveRequest::default()
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Timing {
+    /// The plan is applied later, after decK, and perhaps by another user.
+    Later,
+    Now,
 }

@@ -16,8 +16,8 @@ use kctl_shared::proto::v1::{
 };
 use serde_json::{Value, json};
 
-use super::releases::{DroppedValue, Install};
 use crate::command_context::CommandContext;
+use crate::commands::config::plugin_diff::{DroppedValue, Install};
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::InstallOptions;
 use crate::commands::plugin::install::check::find_kongs_to_lint_for;

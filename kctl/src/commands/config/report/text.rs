@@ -7,8 +7,9 @@ use kctl_shared::attention::{MAX_NAMED, join_names};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::ConfigChange;
 
-use super::{DiffOutput, ProblemOutput};
-use crate::commands::config::plan::releases::{DroppedValue, Install, Removal};
+use super::DiffOutput;
+use crate::commands::config::plugin_diff::{DroppedValue, Install, Removal};
+use crate::commands::config::problem::ProblemOutput;
 use crate::output::{adapt_suggestions, fold, group_by_key, is_many};
 
 impl DiffOutput {

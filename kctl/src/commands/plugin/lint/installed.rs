@@ -16,10 +16,11 @@ use kctl_shared::proto::v1::{FoundPluginView, NodeView, PluginView};
 use kctl_shared::spec::{KongState, Stage};
 use serde::Serialize;
 
-use crate::cli::{Format, LintArgs};
+use crate::cli::LintArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::release;
 use crate::fail::{CliError, Outcome};
+use crate::global_flags::Format;
 use crate::query::{all_nodes, all_plugins};
 
 #[derive(Serialize)]

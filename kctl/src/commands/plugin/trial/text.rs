@@ -5,7 +5,7 @@ use kctl_shared::rehearsal::{RehearsalReport, Severity};
 
 use super::log::LogLine;
 use super::report::{Content, Report, RequestReport};
-use crate::cli::Format;
+use crate::global_flags::Format;
 
 /// Kong adds these to every message, so only `-o wide` shows them.
 const ROUTINE_HEADERS: &str = "\

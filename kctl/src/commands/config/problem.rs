@@ -1,0 +1,71 @@
+//! The problems that stop a change of plugin configurations, as the output shows them.
+
+use kctl_kong_config::deck::{DeckProblem, FilePosition};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use serde::Serialize;
+
+pub(super) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
+pub const UNCHANGED: &str = "nothing was changed\n";
+
+pub const ONLY_INSTALLED: &str =
+    "the plugins are installed, but not configured; correct the file, then: kctl apply -f FILE\n";
+
+#[derive(Debug, Serialize)]
+pub struct ProblemOutput {
+    pub code: Code,
+    pub message: String,
+    #[serde(flatten)]
+    pub place: FilePosition,
+    pub hint: String,
+    /// It goes away once decK has created what the files define.
+    #[serde(skip)]
+    pub awaits_deck: bool,
+}
+
+pub fn outdated(what: &str) -> Fault {
+    Fault::new(
+        Code::CONFIG_PLAN_OUTDATED,
+        format!("{what} changed since the plan was made"),
+    )
+    .hint(NEW_PLAN)
+}
+
+impl From<DeckProblem> for ProblemOutput {
+    fn from(problem: DeckProblem) -> Self {
+        Self {
+            code: problem.code,
+            message: problem.message,
+            place: problem.place,
+            hint: problem.hint,
+            awaits_deck: false,
+        }
+    }
+}
+
+impl From<Fault> for ProblemOutput {
+    fn from(fault: Fault) -> Self {
+        Self {
+            code: fault.code,
+            message: fault.message,
+            hint: fault.hint,
+            awaits_deck: false,
+            place: FilePosition::default(),
+        }
+    }
+}
+
+impl ProblemOutput {
+    pub fn from_read_error(file: String, error: &std::io::Error) -> Self {
+        Self {
+            code: Code::CONFIG_FILE_INVALID,
+            message: format!("cannot read the file: {error}"),
+            place: FilePosition {
+                file,
+                ..FilePosition::default()
+            },
+            hint: "check the path".into(),
+            awaits_deck: false,
+        }
+    }
+}

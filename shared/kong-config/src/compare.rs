@@ -31,10 +31,10 @@ pub use id::{derived_id, named_id};
 pub use live::{Row, live_scope};
 
 use crate::PackedJson;
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, Objects};
+use crate::scope::{Index, Objects, Scope};
 
 /// Everything that a comparison depends on.
 #[derive(Clone, Debug)]

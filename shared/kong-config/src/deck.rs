@@ -44,7 +44,7 @@ use self::nested::{Entities, PluginNode};
 use self::node::Node;
 use self::problem::{DeckProblems, FILE_INVALID, FileLine};
 use crate::Entry;
-use crate::exchange::DeclaredObject;
+use crate::scope::DeclaredObject;
 
 /// One file as it is on disk: YAML or JSON.
 #[derive(Clone, Copy, Debug)]

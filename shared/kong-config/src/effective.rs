@@ -7,8 +7,7 @@
 //! - Disabled configurations do not count.
 //! - Of several consumer groups of a consumer, the first one by name wins.
 
-use crate::entry::Scope;
-use crate::scope::ScopeKind;
+use crate::scope::{Scope, ScopeKind};
 
 /// Ids of what a request belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

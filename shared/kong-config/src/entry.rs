@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::PackedJson;
 use crate::fit::fit;
 use crate::schema::Schema;
+use crate::scope::Scope;
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,19 +36,6 @@ pub struct Entry {
     pub ordering: Option<Value>,
 }
 
-/// What a plugin applies to, each by name (username for consumers) or id. All empty: every request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Scope {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub service: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub route: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumer: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumer_group: Option<String>,
-}
-
 impl Entry {
     /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the
     /// whole configuration.
@@ -58,12 +46,6 @@ impl Entry {
             return None;
         }
         Some(std::mem::replace(&mut self.config, config.into()))
-    }
-}
-
-impl Scope {
-    pub fn is_global(&self) -> bool {
-        *self == Self::default()
     }
 }
 

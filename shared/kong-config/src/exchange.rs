@@ -26,13 +26,13 @@ use serde_json::{Map, Value};
 
 use crate::canonical::minimize;
 use crate::compare::{Comparison, Row};
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::schema::Schema;
-use crate::scope::Objects;
+use crate::scope::{Objects, Scope};
 use crate::secret::Secrets;
 
 pub use answer::compare_usable;
-pub use forecast::{Assumptions, DeclaredObject, Forecast, InheritedConfig};
+pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
 pub use set::{ConfigSet, Parents};
 

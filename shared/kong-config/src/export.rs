@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::canonical::minimize;
 use crate::compare::{TAG, live_scope};
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::schema::Schema;
-use crate::scope::Index;
+use crate::scope::{Index, Scope};
 use crate::secret::Secrets;
 
 /// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with

@@ -46,5 +46,6 @@ pub mod schema;
 pub mod scope;
 pub mod secret;
 
-pub use entry::{Entry, Scope};
+pub use entry::Entry;
 pub use packed::PackedJson;
+pub use scope::Scope;

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 use crate::PackedJson;
 use crate::compare::{Action, Change};
-use crate::entry::Scope;
+use crate::scope::Scope;
 
 /// One request to the Admin API.
 #[derive(Clone, Debug, PartialEq)]

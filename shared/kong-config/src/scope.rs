@@ -8,8 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::Scope;
-
 /// The prefix of a reference to a consumer by its `custom_id`. Without it, the custom id could be
 /// taken for the username of another consumer.
 pub const CUSTOM_ID: &str = "custom_id=";
@@ -56,7 +54,24 @@ impl ScopeKind {
     }
 }
 
+/// What a plugin applies to, each by name (username for consumers) or id. All empty: every request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Scope {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer_group: Option<String>,
+}
+
 impl Scope {
+    pub fn is_global(&self) -> bool {
+        *self == Self::default()
+    }
+
     pub fn from_fn(reference_for: impl FnMut(ScopeKind) -> Option<String>) -> Self {
         let [service, route, consumer, consumer_group] = ScopeKind::ALL.map(reference_for);
         Self {
@@ -320,6 +335,30 @@ impl<'a> NameIndex<'a> {
 
     fn name_of(&self, id: &str) -> Option<&'a str> {
         self.name_by_id.get(id).copied().flatten()
+    }
+}
+
+/// A service, route, consumer or consumer group of a decK file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredObject {
+    pub kind: ScopeKind,
+    pub name: Option<String>,
+    pub id: Option<String>,
+    pub custom_id: Option<String>,
+}
+
+impl DeclaredObject {
+    /// The texts with which a plugin can refer to it, the usual one first.
+    pub fn references(&self) -> impl Iterator<Item = String> {
+        let prefixed = self.custom_id.as_deref().map(by_custom_id);
+        [
+            self.name.clone(),
+            self.id.clone(),
+            prefixed,
+            self.custom_id.clone(),
+        ]
+        .into_iter()
+        .flatten()
     }
 }
 

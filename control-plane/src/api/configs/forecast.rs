@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::exchange::{Assumptions, DeclaredObject, InheritedConfig};
+use kctl_kong_config::exchange::{Assumptions, InheritedConfig};
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::scope::ScopeKind;
+use kctl_kong_config::scope::{DeclaredObject, ScopeKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;

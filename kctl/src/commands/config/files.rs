@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::to_message;
 use kctl_kong_config::deck::{self, FilePosition, LocatedEntry, PluginRequirement, Source};
-use kctl_kong_config::exchange::DeclaredObject;
+use kctl_kong_config::scope::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 

@@ -14,7 +14,7 @@ mod values;
 use std::collections::BTreeSet;
 
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::exchange::DeclaredObject;
+use kctl_kong_config::scope::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

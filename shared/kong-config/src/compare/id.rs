@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::entry::Scope;
+use crate::scope::Scope;
 
 /// The namespace from which Kong derives ids when a declarative configuration has none.
 const KONG_NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);

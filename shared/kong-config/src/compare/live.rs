@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::{Map, Value};
 
 use crate::PackedJson;
-use crate::entry::Scope;
+use crate::scope::Scope;
 
 /// A row of `GET /plugins`.
 #[derive(Clone, Debug)]

@@ -19,9 +19,8 @@ use kctl_shared::codes::Code;
 use super::live::{Entities, Row};
 use super::resolve::{ResolvedEntry, resolve};
 use super::{Input, derived_id};
-use crate::entry::Scope;
 use crate::problem::EntryProblem;
-use crate::scope::Index;
+use crate::scope::{Index, Scope};
 
 /// The field of a problem that concerns the entry as a whole.
 const WHOLE_ENTRY: &str = "";

@@ -10,10 +10,10 @@ use uuid::Uuid;
 
 use super::Input;
 use crate::check::check;
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, ResolveError};
+use crate::scope::{Index, ResolveError, Scope};
 
 /// An entry without problems of its own.
 #[derive(Clone, Debug)]

@@ -9,8 +9,7 @@ use super::field::{self, report_wrong_type};
 use super::known::{self, ENTITY_KINDS, HEADER_FIELDS};
 use super::node::Node;
 use super::problem::{DeckProblems, FIELD_INVALID};
-use crate::exchange::DeclaredObject;
-use crate::scope::{ScopeKind, by_custom_id};
+use crate::scope::{DeclaredObject, ScopeKind, by_custom_id};
 
 /// The top-level lists that usually hold plugins. A typo in one of them would hide its plugins.
 const PLUGIN_HOLDERS: [&str; 5] = [

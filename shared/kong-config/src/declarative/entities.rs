@@ -9,8 +9,7 @@ use serde_json::{Map, Value};
 
 use super::document::Path;
 use crate::compare::{derived_id, named_id};
-use crate::entry::Scope;
-use crate::scope::{ScopeKind, by_custom_id};
+use crate::scope::{Scope, ScopeKind, by_custom_id};
 
 /// Fields that name an entity, the best first. None of them is secret.
 const NAME_FIELDS: [&str; 6] = ["prefix", "name", "username", "custom_id", "group", "kid"];

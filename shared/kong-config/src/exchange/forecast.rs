@@ -12,7 +12,7 @@ use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Row, named_id};
 use crate::fit::{find_losses, fit};
 use crate::schema::{Kind, Record, Schema};
-use crate::scope::{Index, Object, Objects, ResolveError, Route, ScopeKind, by_custom_id};
+use crate::scope::{DeclaredObject, Index, Object, Objects, ResolveError, Route, ScopeKind};
 use crate::secret::Secrets;
 
 /// What will have changed in Kong before a request is applied.
@@ -21,15 +21,6 @@ pub struct Assumptions {
     /// By plugin, as [`Schema::parse`] reads them.
     pub schemas: BTreeMap<String, Value>,
     pub objects: Vec<DeclaredObject>,
-}
-
-/// A service, route, consumer or consumer group of a decK file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeclaredObject {
-    pub kind: ScopeKind,
-    pub name: Option<String>,
-    pub id: Option<String>,
-    pub custom_id: Option<String>,
 }
 
 /// How the assumed Kong differs from the real one.
@@ -53,19 +44,6 @@ pub struct InheritedConfig {
 }
 
 impl DeclaredObject {
-    /// The texts with which a plugin can refer to it, the usual one first.
-    pub fn references(&self) -> impl Iterator<Item = String> {
-        let prefixed = self.custom_id.as_deref().map(by_custom_id);
-        [
-            self.name.clone(),
-            self.id.clone(),
-            prefixed,
-            self.custom_id.clone(),
-        ]
-        .into_iter()
-        .flatten()
-    }
-
     /// Adds it, or renames the object that has its id.
     fn add_to(&self, objects: &mut Objects, reference: &str) {
         let id = match &self.id {

@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, State};
 use crate::compare::{Comparison, Input, Row, compare};
 use crate::effective;
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::export::export;
 use crate::schema::Schema;
-use crate::scope::Index;
+use crate::scope::{Index, Scope};
 use crate::secret::Secrets;
 
 /// The configurations that a listing covers.

@@ -17,9 +17,9 @@ use super::KongSnapshot;
 use crate::PackedJson;
 use crate::compare::has_tag;
 use crate::declarative::Edit;
-use crate::entry::{Entry, Scope};
+use crate::entry::Entry;
 use crate::fit::carry_over;
-use crate::scope::{Index, ScopeKind};
+use crate::scope::{Index, Scope, ScopeKind};
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
 pub type Parents = BTreeMap<String, Scope>;

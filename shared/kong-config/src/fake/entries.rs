@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use super::{named_fields, replacement_path, schema_field};
-use crate::entry::{Entry, Scope};
-use crate::scope::{Id, Object, Objects, Route};
+use crate::entry::Entry;
+use crate::scope::{Id, Object, Objects, Route, Scope};
 
 const OBJECTS: [&str; 3] = ["a", "b", "c"];
 

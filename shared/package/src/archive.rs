@@ -1,5 +1,5 @@
 //! Reads a zip, tar or tar.gz with a plugin's sources into a [`Tree`]. The first bytes tell the
-//! kind. This file also has the errors that the zip and tar readers share.
+//! kind.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
@@ -7,7 +7,7 @@ use flate2::bufread::MultiGzDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{packing_error, quote_name};
+use super::error::{packing_error, read_error};
 use super::tree::Tree;
 use super::{tar, zip};
 
@@ -141,44 +141,5 @@ impl<R: Read> Read for BoundedReader<'_, R> {
         let len = self.inner.read(&mut buffer[..max_len])?;
         *self.bytes_left -= len as u64;
         Ok(len)
-    }
-}
-
-pub(super) fn truncated(what: &str) -> Fault {
-    packing_error(
-        Code::ARCHIVE_TRUNCATED,
-        format!("the archive ends in the middle of {what}"),
-    )
-}
-
-pub(super) fn corrupt(what: impl Into<String>) -> Fault {
-    packing_error(Code::ARCHIVE_CORRUPT, what)
-}
-
-pub(super) fn too_large() -> Fault {
-    packing_error(
-        Code::ARCHIVE_TOO_LARGE,
-        "the unpacked archive is larger than a plugin may be",
-    )
-}
-
-/// What a failed read means; `path` is the entry being read, or empty.
-pub(super) fn read_error(e: &io::Error, path: &str) -> Fault {
-    let what = if path.is_empty() {
-        "its content".into()
-    } else {
-        quote_name(path)
-    };
-    match e.kind() {
-        io::ErrorKind::FileTooLarge => too_large(),
-        io::ErrorKind::UnexpectedEof => truncated(&what),
-        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
-            corrupt(format!("{what} cannot be unpacked: {e}"))
-        }
-        _ => Fault::new(
-            Code::SOURCE_UNREADABLE,
-            format!("{what} cannot be read: {e}"),
-        )
-        .hint("check that it exists and that you may read it"),
     }
 }

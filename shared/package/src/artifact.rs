@@ -8,83 +8,24 @@
 
 use std::io::{self, Read, Write};
 
-use ::tar::{EntryType, Header};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::packing_error;
-use super::layout::ArtifactFiles;
+use super::error::{
+    OTHER_BYTES, file_too_large, no_plugin_error, not_canonical, packing_error, parse_plugin_name,
+    read_error,
+};
+use super::go::ExecutableSink;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
-use super::tree::Tree;
-use super::{Package, archive, go, layout, tar};
+use super::package::Package;
+use super::path::{full_path, plugin_of_entry_point};
+use super::tree::{Body, Files, Node, Tree, link_in_plugin_error};
+use super::ustar::{BLOCK, split_ustar_path, write_files};
+use super::{go, path, tar};
 
-pub(super) const BLOCK: usize = 512;
-/// A ustar header holds a path in two fields of these sizes.
-const NAME_FIELD_LEN: usize = 100;
-const PREFIX_FIELD_LEN: usize = 155;
 /// The largest artifact of a release in Lua: its content, with a header and padding for each file.
 const MAX_LUA_ARTIFACT_BYTES: u64 = MAX_TOTAL_BYTES + (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
-
-/// Gets each executable of an artifact while it is read, with its path in the release.
-pub type ExecutableSink<'a> = &'a mut dyn FnMut(&str, &mut dyn Read) -> Result<(), Fault>;
-
-/// (prefix, name) as a ustar header holds a path, or `None` if it cannot.
-pub(super) fn split_ustar_path(path: &str) -> Option<(&str, &str)> {
-    if path.len() <= NAME_FIELD_LEN {
-        return Some(("", path));
-    }
-    let (at, _) = path
-        .match_indices('/')
-        .find(|(at, _)| path.len() - at - 1 <= NAME_FIELD_LEN)?;
-    (at <= PREFIX_FIELD_LEN).then(|| (&path[..at], &path[at + 1..]))
-}
-
-/// The path in the artifact of one of the plugin's own files.
-pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
-    format!("kong/plugins/{plugin}/{path}")
-}
-
-/// The only header that a file may have; `None` if the path is too long.
-pub(super) fn header(path: &str, size: u64) -> Option<Header> {
-    let (prefix, name) = split_ustar_path(path)?;
-    let mut header = Header::new_ustar();
-    let ustar = header.as_ustar_mut()?;
-    ustar.name[..name.len()].copy_from_slice(name.as_bytes());
-    ustar.prefix[..prefix.len()].copy_from_slice(prefix.as_bytes());
-    header.set_entry_type(EntryType::Regular);
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mtime(0);
-    header.set_size(size);
-    header.set_cksum();
-    Some(header)
-}
-
-/// Writes an artifact of files that are in its order: each with its path in a Lua root, its size
-/// and its content.
-pub(super) fn write(
-    files: impl Iterator<Item = io::Result<(String, u64, impl Read)>>,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    for file in files {
-        let (path, size, content) = file?;
-        out.write_all(
-            header(&path, size)
-                .ok_or(io::ErrorKind::InvalidFilename)?
-                .as_bytes(),
-        )?;
-        io::copy(&mut content.take(size), out)?;
-        out.write_all(&[0; BLOCK][..padding(size)])?;
-    }
-    out.write_all(&[0; 2 * BLOCK])
-}
-
-/// The number of zeros after a file of this size.
-pub(super) fn padding(size: u64) -> usize {
-    (size.next_multiple_of(BLOCK as u64) - size) as usize
-}
 
 impl Package {
     /// The artifact; see the head of this file for its form.
@@ -100,7 +41,7 @@ impl Package {
     }
 
     fn write_artifact(&self, out: &mut impl Write) -> io::Result<()> {
-        write(
+        write_files(
             self.installed_files()
                 .map(|(path, bytes)| Ok((path, bytes.len() as u64, bytes))),
             out,
@@ -119,7 +60,7 @@ impl Package {
             let mut bytes = Vec::new();
             content
                 .read_to_end(&mut bytes)
-                .map_err(|e| archive::read_error(&e, path))?;
+                .map_err(|e| read_error(&e, path))?;
             executables.push((path.to_owned(), bytes));
             Ok(())
         })?;
@@ -153,7 +94,7 @@ impl Package {
     /// # Errors
     /// Also those of `sink`.
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
-        let read_error = |e| archive::read_error(&e, "");
+        let read_error = |e| read_error(&e, "");
 
         // The first header tells whether the plugin is in Go or in Lua.
         let mut bytes = Vec::new();
@@ -187,7 +128,7 @@ impl Package {
             plugin,
             files,
             extras,
-        } = layout::split_artifact(tree)?;
+        } = split_artifact(tree)?;
         let package = Self::new(plugin, files)?;
         let package = if extras.is_empty() {
             package
@@ -202,16 +143,6 @@ impl Package {
         }
         Err(not_canonical(OTHER_BYTES))
     }
-}
-
-pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
-
-pub(super) fn not_canonical(why: &str) -> Fault {
-    Fault::new(
-        Code::ARTIFACT_NOT_CANONICAL,
-        format!("this is not the artifact of a release: {why}"),
-    )
-    .hint("pack the plugin again with kctl and upload that")
 }
 
 /// A writer that fails at the first byte that is not `expected`, so that comparing needs no second
@@ -232,6 +163,55 @@ impl Write for ComparingWriter<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// The files of an artifact.
+struct ArtifactFiles {
+    pub plugin: PluginName,
+    pub files: Files,
+    pub extras: Files,
+}
+
+/// Splits the tree of an artifact into the files of its one `kong/plugins/NAME`, and extra modules.
+fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
+    let mut names: Vec<&str> = tree
+        .nodes
+        .keys()
+        .filter_map(|path| plugin_of_entry_point(path))
+        .collect();
+    names.dedup();
+    let plugin = match names.as_slice() {
+        [] => {
+            return Err(no_plugin_error(
+                "it contains neither a handler.lua nor a schema.lua of a plugin",
+            ));
+        }
+        [one] => parse_plugin_name(one)?,
+        _ => return Err(not_canonical("it contains two plugins")),
+    };
+
+    let plugin_dir = format!("kong/plugins/{plugin}/");
+    let mut files = Files::new();
+    let mut extras = Files::new();
+    for (file, node) in tree.nodes {
+        match (node, file.strip_prefix(&plugin_dir)) {
+            (Node::Directory, _) => {}
+            (Node::Link, _) => return Err(link_in_plugin_error(&file)),
+            (Node::File(Body::OverLimit(size)), _) => return Err(file_too_large(&file, size)),
+            (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
+            (Node::File(Body::Kept(bytes)), None) if path::module_stem(&file).is_some() => {
+                extras.push((file, bytes))
+            }
+            _ => {
+                return Err(not_canonical("it contains files that are not the plugin's"));
+            }
+        }
+    }
+    Ok(ArtifactFiles {
+        plugin,
+        files,
+        extras,
+    })
 }
 
 #[cfg(test)]

@@ -12,21 +12,19 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Runtime;
 
 use super::error::{packing_error, quote_name};
-use super::layout::ENTRY_POINTS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
-use super::{artifact, go, path, tree};
+use super::path::{ENTRY_POINTS, full_path};
+use super::ustar::split_ustar_path;
+use super::{path, tree};
 
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE_MAGIC: &[u8] = b"\x1bL";
 
-/// Checks the plugin's own files, each given as its path below `kong/plugins/NAME` and its content.
-pub(super) fn check_plugin_files(
+/// Checks the own files of a plugin in Lua. Their paths are below `kong/plugins/NAME`.
+pub(super) fn check_lua_files(
     plugin: &PluginName,
     files: &[(String, Vec<u8>)],
 ) -> Result<(), Fault> {
-    if Runtime::of(files.iter().map(|(path, _)| path)) == Runtime::Go {
-        return go::check_files(plugin, files);
-    }
     if !files
         .iter()
         .any(|(path, _)| ENTRY_POINTS.contains(&path.as_str()))
@@ -40,7 +38,7 @@ pub(super) fn check_plugin_files(
     check_totals(files.iter().map(|(_, bytes)| bytes))?;
     for (file, bytes) in files {
         check_file(file, bytes)?;
-        if artifact::split_ustar_path(&artifact::full_path(plugin, file)).is_none() {
+        if split_ustar_path(&full_path(plugin, file)).is_none() {
             return Err(too_long(file));
         }
     }
@@ -81,7 +79,7 @@ pub(super) fn check_extra_modules(
     let plugin_paths: Vec<String> = package
         .files
         .iter()
-        .map(|file| artifact::full_path(&package.plugin, &file.entry.path))
+        .map(|file| full_path(&package.plugin, &file.entry.path))
         .collect();
     check_collisions(
         plugin_paths
@@ -108,7 +106,7 @@ pub(super) fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Resu
 /// Checks one file, by its path below a Lua root.
 pub(super) fn check_installed_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     check_file(file, bytes)?;
-    if artifact::split_ustar_path(file).is_some() {
+    if split_ustar_path(file).is_some() {
         Ok(())
     } else {
         Err(too_long(file))
@@ -210,10 +208,7 @@ mod tests {
                 .map(|path| ((*path).to_owned(), Vec::new()))
                 .collect();
             assert_eq!(
-                check_plugin_files(&plugin, &list)
-                    .unwrap_err()
-                    .code
-                    .as_str(),
+                check_lua_files(&plugin, &list).unwrap_err().code.as_str(),
                 *code,
                 "{paths:?}"
             );
@@ -224,6 +219,6 @@ mod tests {
             .iter()
             .map(|path| ((*path).to_owned(), Vec::new()))
             .collect();
-        assert_eq!(check_plugin_files(&plugin, &list), Ok(()));
+        assert_eq!(check_lua_files(&plugin, &list), Ok(()));
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use kctl_shared::proto::v1::PluginView;
 
-use super::{Package, PackagedFile};
+use super::package::{Package, PackagedFile};
 
 /// A release to compare a plugin with: from the catalogue, or from the same command.
 #[derive(Clone, Debug, PartialEq, Eq)]

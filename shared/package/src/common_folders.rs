@@ -7,9 +7,11 @@ use std::path::Path;
 
 use kctl_shared::fault::Fault;
 
-use crate::layout::{ChosenPlugin, ENTRY_POINTS, ExtraModule, too_large};
+use crate::error::file_too_large;
+use crate::layout::{ChosenPlugin, ExtraModule};
 use crate::limits::{MAX_FILE_BYTES, MAX_TOTAL_BYTES};
 use crate::lua::Scan;
+use crate::path::ENTRY_POINTS;
 use crate::tree::{Body, Node, Tree};
 use crate::{directory, extras, path};
 
@@ -112,7 +114,7 @@ pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault>
             Node::File(Body::Kept(bytes)) => {
                 modules.push((format!("kong/plugins/{name}/{relative}"), bytes));
             }
-            Node::File(Body::OverLimit(size)) => return Err(too_large(&tree_path, size)),
+            Node::File(Body::OverLimit(size)) => return Err(file_too_large(&tree_path, size)),
             _ => {}
         }
     }

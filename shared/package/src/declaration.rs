@@ -11,10 +11,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
 use serde::Deserialize;
 
-use super::{Package, packing_error};
-
-/// Its path below `kong/plugins/NAME`.
-pub const DECLARATION_FILE: &str = "kctl.toml";
+use super::package::Package;
+use super::packing_error;
+use super::path::DECLARATION_FILE;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use similar::TextDiff;
 
-use crate::{Package, PackagedFile};
+use crate::package::{Package, PackagedFile};
 
 /// After this time for one file, its diff is still correct but no longer the shortest.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{packing_error, quote_name};
+use super::error::{packing_error, quote_name, read_error};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{Ancestors, Target};
 use super::tree::{Body, Tree, escaping_link_error};
@@ -37,8 +37,7 @@ struct DeferredEntry {
 /// that prefix, so that users can give `kong/plugins/NAME` as well as a directory around it.
 /// Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
-    let ancestors =
-        Ancestors::new(dir).map_err(|e| archive::read_error(&e, &dir.to_string_lossy()))?;
+    let ancestors = Ancestors::new(dir).map_err(|e| read_error(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(ancestors.root());
     let mut pending = vec![PendingDir {
         disk_path: ancestors.root().to_path_buf(),
@@ -84,7 +83,7 @@ fn add_entry(
     tree: &mut Tree,
 ) -> Result<Option<PendingDir>, Fault> {
     let path_text = String::from_utf8_lossy(tree_path);
-    let to_fault = |e: io::Error| archive::read_error(&e, &path_text);
+    let to_fault = |e: io::Error| read_error(&e, &path_text);
     let mut disk_path = entry.path();
     let mut metadata = entry.metadata().map_err(to_fault)?;
 
@@ -123,7 +122,7 @@ fn add_entry(
 fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
     let mut entries = fs::read_dir(dir)
         .and_then(Iterator::collect::<io::Result<Vec<_>>>)
-        .map_err(|e| archive::read_error(&e, &dir.to_string_lossy()))?;
+        .map_err(|e| read_error(&e, &dir.to_string_lossy()))?;
     entries.sort_by_key(fs::DirEntry::file_name);
     Ok(entries)
 }
@@ -175,7 +174,7 @@ fn read_file(
     tree: &mut Tree,
 ) -> Result<(), Fault> {
     let path_text = String::from_utf8_lossy(tree_path);
-    let to_fault = |e: io::Error| archive::read_error(&e, &path_text);
+    let to_fault = |e: io::Error| read_error(&e, &path_text);
 
     // The server of a plugin in Go often listens beside its executable.
     if metadata.file_type().is_socket() && path_text.ends_with(".socket") {

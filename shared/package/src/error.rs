@@ -1,9 +1,12 @@
 //! Errors of packing: a stable code, one sentence, and what to do about it.
 
+use std::io;
+
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
+pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
 const MAX_NAME_CHARS: usize = 120;
 const MAX_LISTED_NAMES: usize = 20;
 
@@ -117,4 +120,72 @@ pub fn parse_plugin_name(name: &str) -> Result<PluginName, Fault> {
         };
         e.hint(hint)
     })
+}
+
+pub(super) fn truncated(what: &str) -> Fault {
+    packing_error(
+        Code::ARCHIVE_TRUNCATED,
+        format!("the archive ends in the middle of {what}"),
+    )
+}
+
+pub(super) fn corrupt(what: impl Into<String>) -> Fault {
+    packing_error(Code::ARCHIVE_CORRUPT, what)
+}
+
+pub(super) fn too_large() -> Fault {
+    packing_error(
+        Code::ARCHIVE_TOO_LARGE,
+        "the unpacked archive is larger than a plugin may be",
+    )
+}
+
+/// What a failed read means; `path` is the entry being read, or empty.
+pub(super) fn read_error(e: &io::Error, path: &str) -> Fault {
+    let what = if path.is_empty() {
+        "its content".into()
+    } else {
+        quote_name(path)
+    };
+    match e.kind() {
+        io::ErrorKind::FileTooLarge => too_large(),
+        io::ErrorKind::UnexpectedEof => truncated(&what),
+        io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
+            corrupt(format!("{what} cannot be unpacked: {e}"))
+        }
+        _ => Fault::new(
+            Code::SOURCE_UNREADABLE,
+            format!("{what} cannot be read: {e}"),
+        )
+        .hint("check that it exists and that you may read it"),
+    }
+}
+
+pub(super) fn no_plugin_error(why: &str) -> Fault {
+    packing_error(Code::NO_PLUGIN_FOUND, why)
+}
+
+pub(super) fn native_library_error(path: &str) -> Fault {
+    packing_error(
+        Code::NATIVE_NOT_ALLOWED,
+        format!("{} is a native library", quote_name(path)),
+    )
+}
+
+pub(super) fn file_too_large(path: &str, size: u64) -> Fault {
+    packing_error(
+        Code::ARCHIVE_TOO_LARGE,
+        format!(
+            "{} ({size} bytes) is too large for a release",
+            quote_name(path)
+        ),
+    )
+}
+
+pub(super) fn not_canonical(why: &str) -> Fault {
+    Fault::new(
+        Code::ARTIFACT_NOT_CANONICAL,
+        format!("this is not the artifact of a release: {why}"),
+    )
+    .hint("pack the plugin again with kctl and upload that")
 }

@@ -34,20 +34,21 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP_FILE, SERVER_FILE};
 use sha2::{Digest as _, Sha256};
 
-use super::archive::{fill, read_error, truncated};
-use super::artifact::{self, BLOCK, ExecutableSink, OTHER_BYTES, not_canonical};
-use super::error::{packing_error, quote_name};
+use super::archive::fill;
+use super::error::{OTHER_BYTES, not_canonical, packing_error, quote_name, read_error, truncated};
 use super::format::{Format, HEAD_LEN};
 use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
-use super::{DECLARATION_FILE, Package, PackagedFile, check, hash_tree, rock};
+use super::package::{Package, PackagedFile};
+use super::path::{KCTL_FILES, full_path};
+use super::ustar::{BLOCK, canonical_header, padding, write_files};
+use super::{check, hash_tree, rock};
 pub use data::working_dir;
 pub use dump::Dump;
 pub use find::{find_old_form, list_plugins, load, query_priority};
 pub use server::ServerOptions;
-pub(super) use source::is_relevant_file;
 
-/// The files of a release that kctl itself reads.
-const KCTL_FILES: [&str; 3] = [DUMP_FILE, SERVER_FILE, DECLARATION_FILE];
+/// Gets each executable of an artifact while it is read, with its path in the release.
+pub type ExecutableSink<'a> = &'a mut dyn FnMut(&str, &mut dyn Read) -> Result<(), Fault>;
 
 /// Checks the files of a release, as [`read_artifact`] does.
 pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
@@ -115,7 +116,7 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
             &format!("{path} is no executable for Linux on {named}"),
         )),
         Some(_) => Ok(()),
-        None => check::check_installed_file(&artifact::full_path(plugin, path), bytes),
+        None => check::check_installed_file(&full_path(plugin, path), bytes),
     }
 }
 
@@ -158,7 +159,7 @@ pub(super) fn read_artifact(
         }
         files.push(read_file(&plugin, path, size, input, sink)?);
         check::check_totals(files.iter().map(|file| &file.bytes))?;
-        expect_zeros(input, artifact::padding(size))?;
+        expect_zeros(input, padding(size))?;
     }
 
     // The loop has read the first of the two empty blocks at the end. Nothing may follow the
@@ -182,13 +183,13 @@ fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(Stri
     }
 
     let header = Header::from_byte_slice(&block);
-    let full_path = String::from_utf8_lossy(&header.path_bytes()).into_owned();
+    let header_path = String::from_utf8_lossy(&header.path_bytes()).into_owned();
     let size = header
         .entry_size()
         .map_err(|_| not_canonical(OTHER_BYTES))?;
     let is_canonical =
-        artifact::header(&full_path, size).is_some_and(|expected| *expected.as_bytes() == block);
-    match full_path.strip_prefix(&artifact::full_path(plugin, "")) {
+        canonical_header(&header_path, size).is_some_and(|expected| *expected.as_bytes() == block);
+    match header_path.strip_prefix(&full_path(plugin, "")) {
         Some(path) if is_canonical => Ok(Some((path.to_owned(), size))),
         _ => Err(not_canonical(OTHER_BYTES)),
     }
@@ -275,13 +276,13 @@ impl<R: Read> Read for HashingReader<R> {
 pub fn write_artifact(dir: &Path, plugin: &PluginName, out: &mut impl Write) -> io::Result<()> {
     let open = |file: FileEntry| {
         Ok((
-            artifact::full_path(plugin, &file.path),
+            full_path(plugin, &file.path),
             file.size,
             File::open(dir.join(file.path))?,
         ))
     };
     let (_digest, files) = hash_tree(dir, plugin)?;
-    artifact::write(files.into_iter().map(open), out)
+    write_files(files.into_iter().map(open), out)
 }
 
 /// The name of the file and of the folder of [`write_archive`].

@@ -4,11 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use kctl_shared::digest::Digest;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
 use sha2::{Digest as _, Sha256};
 
-use super::FileEntry;
 use super::links::{Ancestors, Target};
 
 /// Identifies the encoding below. Another encoding needs another value.

@@ -9,12 +9,14 @@ use std::io::Cursor;
 
 use kctl_shared::fault::Fault;
 
+use super::archive;
 use super::layout::Outcome;
 use super::limits::MAX_UNPACKED;
+use super::options::LoadOptions;
+use super::package::Package;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
-use super::source::{self, LoadOptions, LoadedPackage, Sources};
+use super::source::{self, LoadedPackage, Sources};
 use super::tree::Tree;
-use super::{Package, archive};
 
 #[derive(Clone, Debug)]
 pub struct ImportedPackage {

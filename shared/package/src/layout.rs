@@ -21,34 +21,20 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{packing_error, parse_plugin_name, quote_name};
+use super::error::{corrupt, file_too_large, native_library_error, no_plugin_error, quote_name};
+use super::path::{ENTRY_POINTS, full_path};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
-use super::tree::{Body, Node, Tree, link_in_plugin_error};
-use super::{LoadOptions, archive, artifact, naming, path, vault};
+use super::tree::{Body, Files, Listing, Node, Tree, link_in_plugin_error};
+use super::{LoadOptions, naming, path, vault};
 use candidates::{Candidate, Layout};
 pub(super) use extra_modules::ExtraModule;
 use plugin_files::PluginSources;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
-/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one
-/// itself.
-pub(super) const ENTRY_POINTS: [&str; 4] = [
-    "handler.lua",
-    "handler/init.lua",
-    "schema.lua",
-    "schema/init.lua",
-];
 const ELF_MAGIC: &[u8] = b"\x7fELF";
-
-/// The path and content of each file.
-type Files = Vec<(String, Vec<u8>)>;
-/// Pairs of the path at which a file is installed, and its path in the tree. An example is
-/// `("handler.lua", "src/handler.lua")`.
-pub(super) type Listing = Vec<(String, String)>;
 
 /// What the user gave as the source of a plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +54,18 @@ pub(super) struct Query<'a> {
     pub rockspec: Option<RockspecFile>,
     /// Rockspecs of the archive around this one.
     pub outer: Vec<RockspecFile>,
+}
+
+impl<'a> Query<'a> {
+    pub fn new(options: &'a LoadOptions, stem: &'a str, kind: SourceKind) -> Self {
+        Self {
+            options,
+            stem,
+            kind,
+            rockspec: None,
+            outer: Vec::new(),
+        }
+    }
 }
 
 /// The plugin to pack, with the files that were taken out of the tree.
@@ -93,13 +91,6 @@ pub(super) struct RockspecVersion {
     pub version: String,
     /// The rockspec lists the plugin. Otherwise it is merely the only one nearby.
     pub lists_plugin: bool,
-}
-
-/// The files of an artifact.
-pub(super) struct ArtifactFiles {
-    pub plugin: PluginName,
-    pub files: Files,
-    pub extras: Files,
 }
 
 /// What [`find`] found in a tree.
@@ -263,9 +254,7 @@ fn extract_plugin(
 
     let origins = list
         .into_iter()
-        .map(|(installed_path, tree_path)| {
-            (artifact::full_path(&plugin, &installed_path), tree_path)
-        })
+        .map(|(installed_path, tree_path)| (full_path(&plugin, &installed_path), tree_path))
         .collect();
     let version =
         plugin_files::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
@@ -336,57 +325,6 @@ fn guess_name(
     naming::guess_name(&dir_names, &enclosing_specs, files, query.options)
 }
 
-/// The plugin whose handler or schema has this path below a Lua root.
-pub(super) fn plugin_of_entry_point(module: &str) -> Option<&str> {
-    path::split_at_lua_root(module)
-        .filter(|place| ENTRY_POINTS.contains(&place.rest))
-        .map(|place| place.name)
-}
-
-/// Splits the tree of an artifact into the files of its one `kong/plugins/NAME`, and extra modules.
-pub(super) fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
-    let mut names: Vec<&str> = tree
-        .nodes
-        .keys()
-        .filter_map(|path| plugin_of_entry_point(path))
-        .collect();
-    names.dedup();
-    let plugin = match names.as_slice() {
-        [] => {
-            return Err(no_plugin_error(
-                "it contains neither a handler.lua nor a schema.lua of a plugin",
-            ));
-        }
-        [one] => parse_plugin_name(one)?,
-        _ => return Err(artifact::not_canonical("it contains two plugins")),
-    };
-
-    let plugin_dir = format!("kong/plugins/{plugin}/");
-    let mut files = Files::new();
-    let mut extras = Files::new();
-    for (file, node) in tree.nodes {
-        match (node, file.strip_prefix(&plugin_dir)) {
-            (Node::Directory, _) => {}
-            (Node::Link, _) => return Err(link_in_plugin_error(&file)),
-            (Node::File(Body::OverLimit(size)), _) => return Err(too_large(&file, size)),
-            (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
-            (Node::File(Body::Kept(bytes)), None) if path::module_stem(&file).is_some() => {
-                extras.push((file, bytes))
-            }
-            _ => {
-                return Err(artifact::not_canonical(
-                    "it contains files that are not the plugin's",
-                ));
-            }
-        }
-    }
-    Ok(ArtifactFiles {
-        plugin,
-        files,
-        extras,
-    })
-}
-
 /// Takes the listed files out of the tree. One file may be listed as two modules.
 fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     let mut files: Files = Vec::new();
@@ -405,11 +343,12 @@ fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
 fn take_file(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
     match tree.nodes.remove(path) {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
-        Some(Node::File(Body::OverLimit(size))) => Err(too_large(path, size)),
+        Some(Node::File(Body::OverLimit(size))) => Err(file_too_large(path, size)),
         Some(Node::Link) => Err(link_in_plugin_error(path)),
-        Some(Node::Directory | Node::File(Body::Irrelevant)) | None => Err(archive::corrupt(
-            format!("{} is not a file of the plugin", quote_name(path)),
-        )),
+        Some(Node::Directory | Node::File(Body::Irrelevant)) | None => Err(corrupt(format!(
+            "{} is not a file of the plugin",
+            quote_name(path)
+        ))),
     }
 }
 
@@ -488,25 +427,4 @@ fn explain_missing_plugin(tree: &Tree) -> Fault {
         .hint("kctl installs Lua plugins and built Go executables; Kong runs others through `pluginserver_names`"),
         None => no_plugin_error("it contains neither a handler.lua nor a schema.lua of a plugin"),
     }
-}
-
-fn no_plugin_error(why: &str) -> Fault {
-    packing_error(Code::NO_PLUGIN_FOUND, why)
-}
-
-pub(super) fn native_library_error(path: &str) -> Fault {
-    packing_error(
-        Code::NATIVE_NOT_ALLOWED,
-        format!("{} is a native library", quote_name(path)),
-    )
-}
-
-pub(super) fn too_large(path: &str, size: u64) -> Fault {
-    packing_error(
-        Code::ARCHIVE_TOO_LARGE,
-        format!(
-            "{} ({size} bytes) is too large for a release",
-            quote_name(path)
-        ),
-    )
 }

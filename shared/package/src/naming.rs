@@ -6,23 +6,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
+use super::LoadOptions;
 use super::error::{packing_error, quote_name};
 use super::lua::Scan;
+use super::package::Package;
 use super::path::file_name;
 use super::rockspec::Rockspec;
-use super::{LoadOptions, Package};
-
-/// Bytes of a version.
-pub const MAX_VERSION: usize = 64;
-
-/// Whether this can be a release's version: 1 to 64 letters, digits, `.`, `_`, `+`, `-`. Kong is
-/// stricter about a handler's VERSION, and reports that itself.
-pub fn is_version(text: &str) -> bool {
-    (1..=MAX_VERSION).contains(&text.len())
-        && text
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
-}
+use super::version::{is_version, rock_name, version_of_rock};
 
 /// The version that the plugin itself states: in the `-dump` output of a plugin in Go, or as the
 /// handler's `VERSION`.
@@ -37,29 +27,6 @@ pub(super) fn version_of_code(package: &Package) -> Option<String> {
         .field("VERSION")
         .filter(|v| is_version(v))
         .map(str::to_owned)
-}
-
-/// The version in `NAME-VERSION-REVISION`.
-pub(super) fn version_of_rock(stem: &str) -> Option<String> {
-    release_version(&stem[rock_name(stem)?.len() + 1..])
-}
-
-/// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the
-/// contents.
-pub(super) fn release_version(version: &str) -> Option<String> {
-    let (version, _) = version.rsplit_once('-')?;
-    (is_version(version) && !matches!(version, "scm" | "dev" | "cvs")).then(|| version.to_owned())
-}
-
-/// The name in `NAME-VERSION-REVISION`.
-fn rock_name(stem: &str) -> Option<&str> {
-    let (rest, revision) = stem.rsplit_once('-')?;
-    let (name, version) = rest.rsplit_once('-')?;
-    let is_revision = !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit());
-    let is_rock_version = version
-        .bytes()
-        .all(|b| b.is_ascii_alphanumeric() || b == b'.');
-    (is_revision && is_rock_version).then_some(name)
 }
 
 /// An archive's file name without the extension; for `x-1.0-1.all.rock` that is `x-1.0-1`.

@@ -9,7 +9,9 @@ use kctl_shared::fault::Fault;
 use memchr::memmem;
 
 use crate::format::Format;
-use crate::{Package, artifact, module_name, path};
+use crate::package::Package;
+use crate::path::full_path;
+use crate::{module_name, path};
 
 const LOADER_HEAD: &str = "-- kctl wrote this file. It loads the library beside it.\n";
 
@@ -39,7 +41,7 @@ pub fn add_loaders(package: Package) -> Result<Package, Fault> {
         }
     }
 
-    let plugin_dir = artifact::full_path(&package.plugin, "");
+    let plugin_dir = full_path(&package.plugin, "");
     loaders
         .into_iter()
         .try_fold(package, |package, (path, loader)| {

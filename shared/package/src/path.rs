@@ -2,10 +2,24 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{DUMP_FILE, SERVER_FILE};
 
 use super::error::{packing_error, quote_name};
 use super::limits::MAX_PATH;
 
+/// The files of a release that kctl itself reads.
+pub(super) const KCTL_FILES: [&str; 3] = [DUMP_FILE, SERVER_FILE, DECLARATION_FILE];
+/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one
+/// itself.
+pub(super) const ENTRY_POINTS: [&str; 4] = [
+    "handler.lua",
+    "handler/init.lua",
+    "schema.lua",
+    "schema/init.lua",
+];
+/// The file in which a plugin declares its needs, below `kong/plugins/NAME`.
+pub const DECLARATION_FILE: &str = "kctl.toml";
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
 const IGNORED_DIRS: &[&str] = &[
     "spec",
@@ -50,7 +64,7 @@ pub(super) fn file_name(path: &str) -> &str {
 
 /// Whether the file is a plugin's declaration, in any directory.
 pub(super) fn is_declaration(path: &str) -> bool {
-    file_name(path) == super::DECLARATION_FILE
+    file_name(path) == DECLARATION_FILE
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
@@ -210,6 +224,22 @@ pub(super) fn is_archive(path: &str) -> bool {
 pub(super) fn module_stem(path: &str) -> Option<&str> {
     path.strip_suffix(".lua")
         .or_else(|| path.strip_suffix(".so"))
+}
+
+/// The plugin whose handler or schema has this path below a Lua root.
+pub(super) fn plugin_of_entry_point(module: &str) -> Option<&str> {
+    split_at_lua_root(module)
+        .filter(|place| ENTRY_POINTS.contains(&place.rest))
+        .map(|place| place.name)
+}
+
+/// The path in the artifact of one of the plugin's own files.
+pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
+    format!("kong/plugins/{plugin}/{path}")
+}
+
+pub(super) fn is_kctl_file(path: &str) -> bool {
+    KCTL_FILES.contains(&file_name(path))
 }
 
 #[cfg(test)]

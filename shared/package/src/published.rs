@@ -15,14 +15,12 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{packing_error, quote_name};
-use super::layout::{
-    ENTRY_POINTS, Listing, Search, SourceKind, native_library_error, plugin_of_entry_point,
-    too_large,
-};
+use super::error::{file_too_large, native_library_error, packing_error, quote_name, read_error};
+use super::layout::{Search, SourceKind};
 use super::limits::MAX_UNPACKED;
+use super::path::{ENTRY_POINTS, plugin_of_entry_point};
 use super::rockspec::{COPIED_LUA_DIR, Evaluator, Rockspec, RockspecFile, version_key};
-use super::tree::{Body, Node, Tree};
+use super::tree::{Body, Listing, Node, Tree, list_built_rock, list_files_below};
 use super::{archive, directory, path, vault};
 
 /// Where LuaRocks looks for the modules of a rockspec that lists none.
@@ -61,7 +59,9 @@ impl RockContents {
             match tree.nodes.get(&path) {
                 _ if path::module_stem(&module).is_none() => left_out.push(module),
                 Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
-                Some(Node::File(Body::OverLimit(size))) => return Err(too_large(&path, *size)),
+                Some(Node::File(Body::OverLimit(size))) => {
+                    return Err(file_too_large(&path, *size));
+                }
                 _ => left_out.push(module),
             }
         }
@@ -188,7 +188,7 @@ fn unpack_inner_archive(
             *tree = Tree::new();
             archive::read(Cursor::new(bytes), tree, unpack_budget)
         }
-        Some(Node::File(Body::OverLimit(size))) => Err(too_large(sources, size)),
+        Some(Node::File(Body::OverLimit(size))) => Err(file_too_large(sources, size)),
         _ => Ok(()),
     }
 }
@@ -203,7 +203,7 @@ fn top_level_entries(tree: &Tree) -> Vec<&String> {
 
 /// The tree, and the bytes that an archive in it may still unpack to.
 fn read_tree(source: &Path) -> Result<(Tree, u64), Fault> {
-    let read_error = |e: std::io::Error| archive::read_error(&e, &source.to_string_lossy());
+    let read_error = |e: std::io::Error| read_error(&e, &source.to_string_lossy());
     let mut tree = Tree::new();
     let mut unpack_budget = MAX_UNPACKED;
     if fs::metadata(source).map_err(read_error)?.is_dir() {
@@ -306,22 +306,6 @@ fn list_entry_points(tree: &Tree) -> Listing {
         }
     }
     listing
-}
-
-/// A built rock has its compiled modules below `lib`.
-pub(super) fn list_built_rock(tree: &Tree) -> Listing {
-    let mut listing = list_files_below(tree, "lib/");
-    listing.retain(|(module, _)| path::is_native_library(module));
-    listing.extend(list_files_below(tree, "lua/"));
-    listing
-}
-
-fn list_files_below(tree: &Tree, prefix: &str) -> Listing {
-    tree.nodes
-        .iter()
-        .filter(|(_, node)| matches!(node, Node::File(_)))
-        .filter_map(|(path, _)| Some((path.strip_prefix(prefix)?.to_owned(), path.clone())))
-        .collect()
 }
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.

@@ -9,7 +9,7 @@ use ::zip::write::SimpleFileOptions;
 use kctl_shared::name::PluginName;
 use md5::{Digest as _, Md5};
 
-use super::Package;
+use super::package::Package;
 use super::path::file_name;
 
 /// Name of a plugin's rock, in lower case because LuaRocks allows no other.

@@ -19,7 +19,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::error::{packing_error, quote_name};
-use super::{naming, path};
+use super::path;
+use super::version::{release_version, version_of_rock};
 pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
 
@@ -112,10 +113,9 @@ impl RockspecFile {
     /// Like [`Rockspec::release_version`]; for a rockspec that could not be read, the version in
     /// its file name.
     pub fn release_version(&self) -> Option<String> {
-        self.parsed.as_ref().map_or_else(
-            |_| naming::version_of_rock(&self.stem),
-            Rockspec::release_version,
-        )
+        self.parsed
+            .as_ref()
+            .map_or_else(|_| version_of_rock(&self.stem), Rockspec::release_version)
     }
 }
 
@@ -240,7 +240,7 @@ impl Rockspec {
     /// The version without its revision. `None` for a development version, which does not identify
     /// the contents.
     pub fn release_version(&self) -> Option<String> {
-        naming::release_version(&self.version)
+        release_version(&self.version)
     }
 }
 

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::fault::Fault;
 
-use super::archive;
-use super::layout::{ENTRY_POINTS, MAX_ROCKSPECS};
+use super::error::read_error;
+use super::layout::MAX_ROCKSPECS;
 use super::limits::MAX_FILE_BYTES;
+use super::path::ENTRY_POINTS;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
 /// How many directories a search goes up. That is enough for `src/kong/plugins/NAME`, the deepest
@@ -32,7 +33,7 @@ pub(super) fn read_with_source_dir(
     rockspec: &Path,
     lua: &dyn Evaluator,
 ) -> Result<(PathBuf, RockspecFile), Fault> {
-    let to_fault = |e| archive::read_error(&e, &rockspec.to_string_lossy());
+    let to_fault = |e| read_error(&e, &rockspec.to_string_lossy());
     let real_path = fs::canonicalize(rockspec).map_err(to_fault)?;
     let file = read(&real_path, lua).map_err(to_fault)?;
     let rockspec_dir = real_path.parent().unwrap_or(Path::new("/")).to_path_buf();

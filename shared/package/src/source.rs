@@ -15,85 +15,22 @@ use std::path::Path;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
-use super::error::{packing_error, parse_plugin_name, quote_names};
+use super::error::{packing_error, quote_names, read_error};
 use super::layout::{self, ChosenPlugin, Outcome, Query, RockspecVersion, SourceKind};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
+use super::options::LoadOptions;
+use super::package::Package;
+use super::path::{ENTRY_POINTS, full_path};
 use super::rockspec::Evaluator;
 use super::rockspec_lookup::ParentRockspec;
 use super::tree::Tree;
-use super::{
-    KnownKong, Package, archive, artifact, common_folders, directory, extras, naming, published,
-    rockspec_lookup,
-};
+use super::version::version_of_rock;
+use super::{archive, common_folders, directory, extras, naming, published, rockspec_lookup};
 
 /// How many left-out files are listed, at most.
 pub(super) const MAX_LEFT_OUT: usize = 100;
-
-/// How to load a package.
-#[derive(Clone, Debug, Default)]
-pub struct LoadOptions {
-    /// Chooses among several plugins; names a plugin that has no name of its own.
-    pub name: Option<PluginName>,
-    /// Overrides what the code and the rock say.
-    pub version: Option<String>,
-    /// Take shared libraries too.
-    pub allow_native: bool,
-    /// Ignore rockspecs and take the files that are there.
-    pub ignore_rockspec: bool,
-    /// Also take modules beside the plugin that replace Kong's own.
-    pub allow_shadow: bool,
-    /// The caller will rename the plugin, so it may have the name of a bundled one.
-    pub will_rename: bool,
-    /// Replace the arguments in the `kctl-server.toml` of a plugin in Go.
-    pub server_args: Option<Vec<String>>,
-    /// The Kongs that will load the plugin; empty if they are unknown.
-    pub kongs: Vec<KnownKong>,
-}
-
-impl LoadOptions {
-    /// Checks the syntax of the given version.
-    ///
-    /// # Errors
-    /// `VERSION_INVALID`.
-    pub fn check(&self) -> Result<(), Fault> {
-        match self
-            .version
-            .as_ref()
-            .filter(|version| !naming::is_version(version))
-        {
-            None => Ok(()),
-            Some(version) => Err(packing_error(
-                Code::VERSION_INVALID,
-                format!("{version:?} is not a valid version"),
-            )),
-        }
-    }
-
-    /// Parses the name that the sources give their plugin.
-    ///
-    /// # Errors
-    /// Those of [`parse_plugin_name`].
-    pub fn parse_name(&self, name: &str) -> Result<PluginName, Fault> {
-        match PluginName::parse_original(name) {
-            Ok(original) if self.will_rename => Ok(original),
-            _ => parse_plugin_name(name),
-        }
-    }
-
-    /// The input for [`layout::find`]. `stem` is the source's name without an archive's extension.
-    fn query<'a>(&'a self, stem: &'a str, kind: SourceKind) -> Query<'a> {
-        Query {
-            options: self,
-            rockspec: None,
-            stem,
-            kind,
-            outer: Vec::new(),
-        }
-    }
-}
 
 /// A package, with information about its sources.
 #[derive(Clone, Debug)]
@@ -156,8 +93,8 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
 /// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
 pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
     let path_text = path.to_string_lossy();
-    let metadata = fs::metadata(path).map_err(|e| archive::read_error(&e, &path_text))?;
-    let real_path = fs::canonicalize(path).map_err(|e| archive::read_error(&e, &path_text))?;
+    let metadata = fs::metadata(path).map_err(|e| read_error(&e, &path_text))?;
+    let real_path = fs::canonicalize(path).map_err(|e| read_error(&e, &path_text))?;
     let file_name = real_path.file_name().unwrap_or_default().to_string_lossy();
 
     if metadata.is_dir() {
@@ -176,7 +113,7 @@ pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<S
     check_size(metadata.len())?;
     let mut tree = Tree::new();
     let mut unpack_budget = MAX_UNPACKED;
-    let file = File::open(path).map_err(|e| archive::read_error(&e, &path_text))?;
+    let file = File::open(path).map_err(|e| read_error(&e, &path_text))?;
     archive::read(file, &mut tree, &mut unpack_budget)?;
     find_in_archive(tree, unpack_budget, &file_name, options, lua)
 }
@@ -193,7 +130,7 @@ fn read_rockspec(
     rockspec.dir = directory::read(&source_dir, &mut tree)?;
     let query = Query {
         rockspec: Some(rockspec),
-        ..options.query(&stem, SourceKind::Directory)
+        ..Query::new(options, &stem, SourceKind::Directory)
     };
     Ok(Sources {
         outcome: layout::find(tree, query, lua)?,
@@ -212,7 +149,11 @@ fn read_directory(
     let dir_name = real_path.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     let prefix = directory::read(path, &mut tree)?;
-    let mut outcome = layout::find(tree, options.query(&dir_name, SourceKind::Directory), lua)?;
+    let mut outcome = layout::find(
+        tree,
+        Query::new(options, &dir_name, SourceKind::Directory),
+        lua,
+    )?;
     if let Outcome::Plugin(chosen) = &mut outcome {
         common_folders::add_required(chosen, real_path);
     }
@@ -260,12 +201,12 @@ pub(super) fn find_in_archive(
 ) -> Result<Sources, Fault> {
     let stem = naming::stem(file_name);
     let rock_version = if file_name.ends_with(".rock") {
-        naming::version_of_rock(stem)
+        version_of_rock(stem)
     } else {
         None
     };
 
-    let outcome = match layout::find(tree, options.query(stem, SourceKind::Archive), lua)? {
+    let outcome = match layout::find(tree, Query::new(options, stem, SourceKind::Archive), lua)? {
         // The sources are in an inner archive, as in a source rock.
         Outcome::Inner {
             stem,
@@ -278,7 +219,7 @@ pub(super) fn find_in_archive(
                 tree,
                 Query {
                     outer: rockspecs,
-                    ..options.query(&stem, SourceKind::Archive)
+                    ..Query::new(options, &stem, SourceKind::Archive)
                 },
                 lua,
             )?
@@ -311,7 +252,7 @@ pub fn read_published(
         tree,
         Query {
             rockspec: Some(rockspec),
-            ..options.query(&stem, SourceKind::Archive)
+            ..Query::new(options, &stem, SourceKind::Archive)
         },
         lua,
     )?;
@@ -350,8 +291,8 @@ fn find_parent_rockspec(
     }
 
     // A rockspec is the plugin's if it lists the handler or schema, so find that file on disk.
-    let (lua_path, tree_path) = layout::ENTRY_POINTS.iter().find_map(|entry_point| {
-        let lua_path = artifact::full_path(&chosen.plugin, entry_point);
+    let (lua_path, tree_path) = ENTRY_POINTS.iter().find_map(|entry_point| {
+        let lua_path = full_path(&chosen.plugin, entry_point);
         chosen.origins.iter().find(|(path, _)| *path == lua_path)
     })?;
     let relative = tree_path.strip_prefix(prefix)?.trim_start_matches('/');

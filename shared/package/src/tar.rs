@@ -10,8 +10,8 @@ use kctl_shared::fault::Fault;
 
 use kctl_shared::codes::Code;
 
-use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
-use super::error::{packing_error, quote_name};
+use super::archive::{SET_ID_BITS, fill};
+use super::error::{corrupt, packing_error, quote_name, read_error, too_large, truncated};
 use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
@@ -197,7 +197,7 @@ fn read_file(input: &mut dyn Read, path: &[u8], size: u64, tree: &mut Tree) -> R
         return Err(ends_early());
     }
 
-    let padding_len = super::artifact::padding(size);
+    let padding_len = super::ustar::padding(size);
     let padding_read =
         fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, ""))?;
     if padding_read < padding_len {

@@ -12,10 +12,17 @@ use std::io::{self, Read};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{packing_error, quote_name};
+use super::error::{packing_error, quote_name, read_error};
+use super::format::Format;
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
-use super::{archive, go, path};
+use super::path;
+use super::path::is_kctl_file;
 
+/// The path and content of each file.
+pub(super) type Files = Vec<(String, Vec<u8>)>;
+/// Pairs of the path at which a file is installed, and its path in the tree. An example is
+/// `("handler.lua", "src/handler.lua")`.
+pub(super) type Listing = Vec<(String, String)>;
 const BUFFER: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -184,8 +191,8 @@ impl Tree {
             self.bytes_left[category as usize].min(category.max_file_bytes())
         });
 
-        let LimitedRead { bytes_read, kept } = read_and_keep_up_to(content, size, max_bytes)
-            .map_err(|e| archive::read_error(&e, &path))?;
+        let LimitedRead { bytes_read, kept } =
+            read_and_keep_up_to(content, size, max_bytes).map_err(|e| read_error(&e, &path))?;
         let body = match (category, kept) {
             (None, _) => Body::Irrelevant,
             (Some(_), None) => Body::OverLimit(bytes_read.max(size)),
@@ -200,8 +207,7 @@ impl Tree {
 
     /// Adds a file of a plugin in Go. Only the limit of the whole archive bounds what this keeps.
     fn add_go_file(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
-        let (size, body) =
-            read_if_go_file(&path, content).map_err(|e| archive::read_error(&e, &path))?;
+        let (size, body) = read_if_go_file(&path, content).map_err(|e| read_error(&e, &path))?;
         self.insert(path, Node::File(body)).map(|()| size)
     }
 
@@ -312,7 +318,7 @@ fn read_and_keep_up_to(
 fn read_if_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
     let mut bytes = Vec::new();
     content.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES && !go::is_relevant_file(path, &bytes) {
+    if bytes.len() as u64 > MAX_FILE_BYTES && !may_be_of_go_release(path, &bytes) {
         let size = bytes.len() as u64 + io::copy(content, &mut io::sink())?;
         return Ok((size, Body::OverLimit(size)));
     }
@@ -344,4 +350,25 @@ pub(super) fn link_in_plugin_error(path: &str) -> Fault {
             quote_name(path)
         ),
     )
+}
+
+/// Whether the file is compiled, or one of kctl's own files. `head` has its first bytes.
+pub fn may_be_of_go_release(path: &str, head: &[u8]) -> bool {
+    !path::is_hidden(path) && (Format::of(head).is_some() || is_kctl_file(path))
+}
+
+/// A built rock has its compiled modules below `lib`.
+pub(super) fn list_built_rock(tree: &Tree) -> Listing {
+    let mut listing = list_files_below(tree, "lib/");
+    listing.retain(|(module, _)| path::is_native_library(module));
+    listing.extend(list_files_below(tree, "lua/"));
+    listing
+}
+
+pub(super) fn list_files_below(tree: &Tree, prefix: &str) -> Listing {
+    tree.nodes
+        .iter()
+        .filter(|(_, node)| matches!(node, Node::File(_)))
+        .filter_map(|(path, _)| Some((path.strip_prefix(prefix)?.to_owned(), path.clone())))
+        .collect()
 }

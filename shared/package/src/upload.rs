@@ -5,7 +5,7 @@ use kctl_shared::codec::chunks;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{UploadHeader, UploadMessage};
 
-use crate::Package;
+use crate::package::Package;
 
 /// The messages for a package whose artifact is `bytes`: the header, then the bytes in pieces.
 /// `signature`: see [`kctl_shared::signature`]; empty for an unsigned plugin.

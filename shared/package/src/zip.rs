@@ -17,8 +17,8 @@ use flate2::bufread::DeflateDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
-use super::error::{packing_error, quote_name};
+use super::archive::{SET_ID_BITS, fill};
+use super::error::{corrupt, packing_error, quote_name, read_error, too_large, truncated};
 use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 

@@ -16,9 +16,9 @@ use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 
 use super::working_dir;
-use crate::Package;
 use crate::error::quote_name;
 use crate::limits::MAX_FILE_BYTES;
+use crate::package::Package;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

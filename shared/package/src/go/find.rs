@@ -22,11 +22,12 @@ use super::data::{DataFiles, data_path};
 use super::file_name::stem;
 use super::source::GoFiles;
 use super::{Dump, ServerOptions};
-use crate::artifact::full_path;
 use crate::error::{packing_error, parse_plugin_name, quote_name, quote_names};
 use crate::format::Format;
+use crate::package::Package;
+use crate::path::full_path;
 use crate::source::MAX_LEFT_OUT;
-use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, Package, path};
+use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, path};
 
 /// How to replace a plugin that is built in an old form.
 const REBUILD_HINT: &str = "build it as an executable with go-pdk 0.7 or later, whose main calls \

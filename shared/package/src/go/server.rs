@@ -13,7 +13,7 @@ use kctl_shared::spec::{DUMP_FILE, SERVER_FILE};
 use serde::Deserialize;
 
 use super::Dump;
-use crate::Package;
+use crate::package::Package;
 
 /// The flags of go-pdk with which a server would not listen on kctl's socket.
 const RESERVED_FLAGS: [&str; 2] = ["kong-prefix", "dump"];

@@ -9,14 +9,14 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use memchr::memmem;
 
-use super::{KCTL_FILES, check_size_limit};
-use crate::archive::{self, read_error};
-use crate::error::quote_name;
-use crate::format::{Format, HEAD_LEN};
-use crate::layout::too_large;
+use super::check_size_limit;
+use crate::archive;
+use crate::error::{file_too_large, quote_name, read_error};
+use crate::format::HEAD_LEN;
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
 use crate::path;
-use crate::tree::{Body, Node, Tree, link_in_plugin_error};
+use crate::path::{KCTL_FILES, is_kctl_file};
+use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release};
 
 /// The name of a command-line flag that every executable of go-pdk contains. Programs in a
 /// directory that lack these bytes are ignored, and so never run.
@@ -55,7 +55,7 @@ impl OtherFile {
         match self {
             Self::OnDisk(file) => fs::read(file).map_err(|error| read_error(&error, path)),
             Self::InArchive(bytes) => Ok(bytes.clone()),
-            Self::TooLarge(size) => Err(too_large(path, *size)),
+            Self::TooLarge(size) => Err(file_too_large(path, *size)),
             Self::Link => Err(link_in_plugin_error(path)),
             Self::Excluded => {
                 let message = format!("{} cannot be a data file", quote_name(path));
@@ -64,15 +64,6 @@ impl OtherFile {
             }
         }
     }
-}
-
-/// Whether the file is compiled, or one of kctl's own files. `head` has its first bytes.
-pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
-    !path::is_hidden(path) && (Format::of(head).is_some() || is_kctl_file(path))
-}
-
-fn is_kctl_file(path: &str) -> bool {
-    KCTL_FILES.contains(&path::file_name(path))
 }
 
 impl GoFiles {
@@ -186,7 +177,7 @@ impl GoFiles {
             let other = match node {
                 _ if path::file_name(&path) == DOTENV => OtherFile::Excluded,
                 _ if path::is_hidden(&path) => continue,
-                Node::File(Body::Kept(bytes)) if is_relevant_file(&path, &bytes) => {
+                Node::File(Body::Kept(bytes)) if may_be_of_go_release(&path, &bytes) => {
                     self.add_relevant(path, bytes);
                     continue;
                 }
@@ -218,7 +209,7 @@ impl GoFiles {
     }
 }
 
-/// The content of a file for which [`is_relevant_file`] holds.
+/// The content of a file for which [`may_be_of_go_release`] holds.
 fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
     let to_fault = |error: io::Error| read_error(&error, path);
     let Ok(file) = File::open(real_path) else {
@@ -229,7 +220,7 @@ fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fau
         .take(HEAD_LEN as u64)
         .read_to_end(&mut bytes)
         .map_err(to_fault)?;
-    if !is_relevant_file(path, &bytes) {
+    if !may_be_of_go_release(path, &bytes) {
         return Ok(None);
     }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::ENTRY_POINTS;
 use super::candidates::{Candidate, Layout};
 use super::search::{Search, depth, descendants, have_same_files, is_at_or_above};
+use crate::path::ENTRY_POINTS;
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 

@@ -17,9 +17,9 @@ use kctl_shared::name::PluginName;
 use super::search::{
     Search, depth, find_listed_file, have_same_files, is_at_or_above, parent, rockspec_sort_key,
 };
-use super::{ENTRY_POINTS, bare, plugin_files};
+use super::{bare, plugin_files};
 use crate::error::{quote_name, quote_names};
-use crate::path::{self, PluginPath};
+use crate::path::{self, ENTRY_POINTS, PluginPath};
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::Tree;
 

@@ -2,9 +2,9 @@
 //! Lua files below `src` or `lua`, or else beside the rockspec, and names the modules after their
 //! paths.
 
-use super::ENTRY_POINTS;
 use super::search::{Search, descendants, join, parent};
 use crate::path;
+use crate::path::ENTRY_POINTS;
 use crate::rockspec::Rockspec;
 use crate::tree::{Node, Tree};
 

@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::name::PluginName;
 
 use super::search::{Search, join};
-use super::{ENTRY_POINTS, Files, Listing, plugin_of_entry_point};
 use crate::lua::Scan;
 use crate::path;
+use crate::path::{ENTRY_POINTS, plugin_of_entry_point};
 use crate::rockspec::Rockspec;
-use crate::tree::{Body, Node, Tree};
-use crate::{check, extras, published};
+use crate::tree::{Body, Files, Listing, Node, Tree, list_built_rock};
+use crate::{check, extras};
 
 /// The sources to search. The *tree* is the user's directory or archive in memory. The contents of
 /// the plugin's own files have been moved from there to `files`.
@@ -107,7 +107,7 @@ impl<'t> Source<'t> {
     fn find_declared(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
         let mut modules = Candidates::new();
         if self.tree.is_built_rock() {
-            for (module, tree_path) in published::list_built_rock(self.tree) {
+            for (module, tree_path) in list_built_rock(self.tree) {
                 if path::module_stem(&module).is_some()
                     && let Some(file) = self.file(tree_path)
                 {

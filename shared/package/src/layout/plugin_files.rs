@@ -12,14 +12,15 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
+use super::RockspecVersion;
 use super::candidates::{Candidate, Layout};
 use super::search::{self, Search, is_at_or_above, join, parent};
-use super::{ENTRY_POINTS, Listing, RockspecVersion};
 use crate::DECLARATION_FILE;
 use crate::error::{packing_error, quote_name};
 use crate::path;
+use crate::path::ENTRY_POINTS;
 use crate::rockspec::{Rockspec, RockspecFile};
-use crate::tree::{Node, Tree};
+use crate::tree::{Listing, Node, Tree};
 
 /// Stands for the name of a bare plugin, which is guessed only later. So only a rockspec that lists
 /// no modules can be that plugin's.

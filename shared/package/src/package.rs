@@ -1,0 +1,89 @@
+//! A release in memory: a plugin's files, and the modules that are installed with it.
+
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::name::PluginName;
+use kctl_shared::proto::v1::RockOrigin;
+use kctl_shared::spec::{Architecture, Runtime};
+
+use crate::hash;
+use crate::path::full_path;
+
+/// One file of a release with its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackagedFile {
+    pub entry: FileEntry,
+    /// Empty for an executable of a [`Package::outline`].
+    pub bytes: Vec<u8>,
+}
+
+/// A plugin's files, checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Package {
+    pub plugin: PluginName,
+    /// For people and for the catalogue; not part of the digest. [`crate::load`] takes it from its
+    /// options, the code or the rock. An artifact carries no version, so a package read from one
+    /// has the version in the code.
+    pub version: String,
+    /// Sorted by path, bytewise.
+    pub files: Vec<PackagedFile>,
+    /// Modules outside the plugin's own directory that are installed with it; paths relative to a
+    /// Lua root, sorted likewise.
+    pub extras: Vec<PackagedFile>,
+    /// Files beside the plugin that are not part of the release but may have been meant to be (at
+    /// most 100): Lua outside `kong/plugins/NAME`, and files other than Lua around a handler.lua
+    /// that is in no `kong/plugins`.
+    pub left_out: Vec<String>,
+    /// The rock of a server that it was packed from; not part of the digest or the artifact.
+    pub origin: Option<RockOrigin>,
+    /// The same for the rocks of its dependencies.
+    pub libraries: Vec<RockOrigin>,
+}
+
+impl Package {
+    pub fn runtime(&self) -> Runtime {
+        Runtime::of(self.files.iter().map(|file| &file.entry.path))
+    }
+
+    /// The architectures that it has an executable for.
+    pub fn architectures(&self) -> Vec<Architecture> {
+        Architecture::all_in(&self.plugin, self.files.iter().map(|file| &file.entry))
+    }
+
+    /// The version of a plugin that names none.
+    pub fn generated_version(&self) -> String {
+        format!("0.0.0-{}", self.digest().short())
+    }
+
+    /// Identity of the release: plugin, files and modules beside it, encoded as `hash.rs`
+    /// describes.
+    pub fn digest(&self) -> Digest {
+        hash::digest_with(
+            &self.plugin,
+            self.files.iter().map(|file| &file.entry),
+            self.extras.iter().map(|file| &file.entry),
+        )
+    }
+
+    /// All files with their paths relative to a Lua root, in the order of the artifact.
+    pub fn installed_files(&self) -> impl Iterator<Item = (String, &[u8])> {
+        let plugin_files = self.files.iter().map(|file| {
+            (
+                full_path(&self.plugin, &file.entry.path),
+                file.bytes.as_slice(),
+            )
+        });
+        plugin_files.chain(
+            self.extras
+                .iter()
+                .map(|file| (file.entry.path.clone(), file.bytes.as_slice())),
+        )
+    }
+
+    /// The content of one file, by its path below `kong/plugins/NAME`.
+    pub fn file(&self, path: &str) -> Option<&[u8]> {
+        self.files
+            .iter()
+            .find(|file| file.entry.path == path)
+            .map(|file| file.bytes.as_slice())
+    }
+}

@@ -537,6 +537,25 @@ mod tests {
         assert_eq!(found, [(11, "os.exit"), (11, "loadstring")]);
     }
 
+    fn find_only_module(source: &str) -> Option<String> {
+        let mut requires = Scan::of(source.as_bytes()).requires;
+        assert_eq!(requires.len(), 1, "{source}");
+        requires.remove(0).module
+    }
+
+    #[test]
+    fn a_constant_is_forgotten_when_something_else_takes_its_name() {
+        for code in [
+            "local function part(name) return require(name) end",
+            "for _, name in ipairs(parts) do require(name) end",
+            "name = choose() require(name)",
+            "local ok, name = choose() require(name)",
+        ] {
+            let source = format!("local name = 'my-plugin' {code}");
+            assert_eq!(find_only_module(&source), None, "{code}");
+        }
+    }
+
     #[test]
     fn shared_dictionaries_with_constant_names_are_found() {
         let source = r#"

@@ -7,6 +7,7 @@
 //! Every line of the sources keeps its number, so Kong's errors point at the user's own files.
 
 mod bundled;
+mod chunk;
 mod expression;
 mod reader;
 mod rename;
@@ -15,7 +16,8 @@ mod wrap;
 use std::fmt;
 
 use kctl_package::go::ServerOptions;
-use kctl_package::{LoadedPackage, Package, Token, packing_error, parse_plugin_name, tokenize};
+use kctl_package::lua::{Token, tokenize};
+use kctl_package::{LoadedPackage, Package, packing_error, parse_plugin_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};

@@ -1,7 +1,8 @@
 //! The protocol between kctl and its child process that runs untrusted Lua: one [`Job`] goes in,
 //! and a [`ChildMessage`] comes out on each line.
 
-use kctl_package::{KnownKong, Require, RockspecGlobals};
+use kctl_package::lua::Require;
+use kctl_package::{KnownKong, RockspecGlobals};
 use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::{Require, Scan};
+use kctl_package::lua::{Require, Scan};
 use kctl_shared::codes::Code;
 
 use super::dicts;

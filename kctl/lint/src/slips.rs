@@ -1,22 +1,21 @@
 //! Finds the slips that Kong does not report when it loads a plugin: a near miss of a phase, of a
 //! name in the PDK or of a field of the schema, and a read of an undefined global.
 //!
-//! [`parser`] turns the files into a [`program`], and [`flow`] computes the values of its
+//! The files are parsed into a [`Program`], and [`flow`] computes the values of its
 //! expressions. A wrong warning is worse than a missing one, so any doubt means silence.
 
 mod flow;
 mod globals;
-mod parser;
 mod pdk;
-mod program;
 mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_package::lua::{Access, Kind, Node, NodeId, Program, Syntax, add_file};
+use kctl_package::module_name;
 use kctl_shared::codes::Code;
 
 use self::flow::{Flow, Value};
-use self::program::{Access, Kind, Node, NodeId, Program};
 use self::spelling::find_closest;
 use super::job::{PluginJob, RawFinding};
 use super::scan::Sources;
@@ -67,18 +66,25 @@ pub fn find(
     let is_used = |file: &str| reachable.contains(file) || has_run(file);
     let is_own = |file: &str| file.starts_with("kong/");
     let mut program = Program::default();
+    let mut modules = BTreeMap::new();
     for (header, source) in job.files.iter().zip(files) {
         let file = header.key.as_str();
         if (is_own(file) || is_used(file))
             && facts.valid_files.contains(file)
             && source.len() <= MAX_FILE_BYTES
         {
-            parser::add_file(&mut program, file, source);
+            let result = program.nodes.len();
+            match add_file(&mut program, file, source) {
+                Syntax::Understood => {
+                    modules.insert(module_name(file), result);
+                }
+                Syntax::Guessed => program.nodes.truncate(result),
+            }
         }
     }
 
     let module_prefix = sources.module_prefix();
-    let mut flow = Flow::solve(&program, facts, &module_prefix);
+    let mut flow = Flow::solve(&program, modules, facts, &module_prefix);
     let mut findings = Vec::new();
     for node in &program.nodes {
         findings.extend(check_phase(&program, &mut flow, node));
@@ -113,7 +119,7 @@ fn check_phase<'a>(
     flow: &mut Flow<'a>,
     node: &Node<'a>,
 ) -> Option<RawFinding> {
-    let Kind::Assignment { target, value } = node.kind else {
+    let Kind::Assignment { target, value, .. } = node.kind else {
         return None;
     };
     let Kind::Member { table, name, .. } = *program.kind(target) else {
@@ -148,8 +154,14 @@ fn check_phase<'a>(
 fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool {
     let may_be_handler =
         |table: NodeId| flow.values(table).is_empty() || flow.find_handler(table).is_some();
-    program.nodes.iter().any(|node| {
-        matches!(node.kind, Kind::Member { table, name, access: Access::Read } if name == method && may_be_handler(table))
+    program.nodes.iter().any(|node| match node.kind {
+        Kind::Member {
+            table,
+            name,
+            access: Access::Read,
+            ..
+        } => name == method && may_be_handler(table),
+        _ => false,
     })
 }
 
@@ -164,6 +176,7 @@ fn check_member<'a>(
         table,
         name,
         access: Access::Read,
+        ..
     } = node.kind
     else {
         return None;

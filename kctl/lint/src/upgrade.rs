@@ -9,7 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use kctl_package::{LoadedPackage, Package, PackagedFile, Scan};
+use kctl_package::lua::Scan;
+use kctl_package::{LoadedPackage, Package, PackagedFile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;

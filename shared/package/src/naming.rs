@@ -167,12 +167,7 @@ pub(super) fn schema_name(files: &[(String, Vec<u8>)]) -> Option<String> {
     let source = ["schema.lua", "schema/init.lua"]
         .iter()
         .find_map(|p| content(files, p))?;
-    let scan = Scan::of(source);
-    scan.assignments
-        .iter()
-        .filter(|field| field.key == "name" && field.depth == 1)
-        .filter(|field| scan.has_sibling(field, "fields"))
-        .find_map(|field| field.value.clone())
+    Scan::of(source).schema_name().map(str::to_owned)
 }
 
 #[cfg(test)]

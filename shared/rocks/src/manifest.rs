@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::io::{Cursor, Read as _};
 
-use kctl_package::{rock, visit_strings};
+use kctl_package::lua::visit_strings;
+use kctl_package::rock;
 use serde_json::{Map, Value, json};
 
 use crate::{RockVersion, is_name};

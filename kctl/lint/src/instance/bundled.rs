@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::{LoadedPackage, Package, Scan, module_name};
+use kctl_package::lua::Scan;
+use kctl_package::{LoadedPackage, Package, module_name};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 

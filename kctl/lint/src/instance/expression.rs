@@ -5,27 +5,22 @@
 //! its place in the source, so that it can be edited.
 //!
 //! It understands strings, `..`, `format`, variables, fields of constant tables, and values that
-//! are derived from `...`. In this file, `at` is the index of a token.
+//! are derived from `...`. A variable has the value of the nearest assignment above.
 //!
 //! Lua passes a file its own module name as `...`. A name that is derived from `...` changes by
 //! itself when [`super::rename`] moves the file, and so needs no edit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use kctl_package::Token;
+use kctl_package::lua::{Form, Kind, NodeId, Program};
 
-use super::reader::{Argument, Reader};
+use super::chunk::{Chunk, Place, file_of};
 
-/// Limits for hostile sources, which can nest without end and double a value with each line.
-const MAX_DEPTH: usize = 16;
+/// Limit for hostile sources, which can double a value with each line.
 const MAX_PIECES: usize = 32;
-
-/// A position in one of the package's files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
-    pub file: usize,
-    pub byte: usize,
-}
+/// Kong's own wrapper of `require`.
+const KONG_LOADER: &str = "load_module_if_exists";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece<'a> {
@@ -38,13 +33,13 @@ pub(super) enum Piece<'a> {
     Table(usize),
     /// `require`, or a function that passes its argument to it.
     Loader,
-    /// The first parameter of the function with this name.
-    Parameter(&'a str),
+    /// The first parameter of a named function, by its declaration.
+    Parameter(NodeId),
     Unknown,
 }
 
 /// Pieces, joined by `..`.
-pub(super) type Value<'a> = Vec<Piece<'a>>;
+pub(super) type Value<'a> = Rc<[Piece<'a>]>;
 
 /// The fields of all tables of each file, by file and key.
 pub(super) type TableFields<'a> = BTreeMap<(usize, &'a str), Value<'a>>;
@@ -64,188 +59,225 @@ pub(super) fn split_known_prefix<'v, 'a>(
     (text, None)
 }
 
-impl<'a> Reader<'a, '_> {
-    /// Evaluates the expression that begins at `at`. Returns its value and the index after it.
-    /// `depth` counts the expressions around it.
-    pub(super) fn evaluate(&self, mut at: usize, depth: usize) -> (Value<'a>, usize) {
-        let mut value = Vec::new();
-        loop {
-            if depth > MAX_DEPTH || value.len() > MAX_PIECES {
-                return (vec![Piece::Unknown], at);
-            }
-            let (term, next) = self.evaluate_term(at, depth);
-            value.extend(term);
-            match self.token(next) {
-                Some(Token::Concat) => at = next + 1,
-                // `... or "default"` is always `...`, because a required file has a name.
-                Some(Token::Name("or")) if value == [Piece::FromModuleName] => {
-                    return (value, next);
-                }
-                Some(Token::Name("and" | "or")) => return (vec![Piece::Unknown], next),
-                _ => return (value, next),
-            }
-        }
-    }
+/// The values of all expressions of one file.
+pub(super) struct Evaluation<'a, 'f> {
+    chunks: &'a [Chunk<'a>],
+    file: usize,
+    program: &'a Program<'a>,
+    fields: &'f TableFields<'a>,
+    /// The nodes that have the value [`Piece::Parameter`].
+    first_parameters: BTreeSet<NodeId>,
+    /// Those of them that reach a loader. Their functions are loaders too.
+    loaded_parameters: BTreeSet<NodeId>,
+    /// The value of each node.
+    pub values: Vec<Value<'a>>,
+    /// All other arguments of loaders.
+    pub modules: Vec<NodeId>,
+}
 
-    /// Evaluates the arguments of a call. `open` is its parenthesis, or the string in `f "text"`.
-    pub(super) fn evaluate_arguments(&self, open: usize, depth: usize) -> Vec<Argument<'a>> {
-        let mut starts = Vec::new();
-        match self.token(open) {
-            Some(Token::Text(_)) => {
-                let (value, _) = self.evaluate_term(open, depth);
-                return vec![Argument { value, at: open }];
-            }
-            Some(Token::Sign(b'(')) => starts.push(open + 1),
-            _ => return Vec::new(),
-        }
-
-        // `index_after` skips nested brackets, so only the commas of this call count.
-        let mut at = open + 1;
-        let after_call = self.index_after(open);
-        while at + 1 < after_call && starts.len() < MAX_PIECES {
-            if self.token(at) == Some(&Token::Sign(b',')) {
-                starts.push(at + 1);
-            }
-            at = self.index_after(at);
-        }
-        starts
-            .into_iter()
-            .map(|start| {
-                let (value, _) = self.evaluate(start, depth + 1);
-                Argument { value, at: start }
-            })
-            .collect()
-    }
-
-    /// Evaluates one operand of `..`, such as `a.b("c")`. Returns its value and the index after it.
-    fn evaluate_term(&self, at: usize, depth: usize) -> (Value<'a>, usize) {
-        let at_next = self.index_after(at);
-        let (value, name) = match self.token(at) {
-            Some(Token::Text(text)) => {
-                return (vec![Piece::Literal(text, self.place_of_text(at))], at_next);
-            }
-            // Literally `{ ... }`: a table that holds the module name.
-            Some(Token::Sign(b'{')) if self.is_module_name(at + 1) => {
-                return (vec![Piece::FromModuleName], at_next);
-            }
-            Some(Token::Sign(b'{')) => return (vec![Piece::Table(self.file)], at_next),
-            Some(Token::Sign(b'(')) => {
-                let (inner_value, _) = self.evaluate(at + 1, depth + 1);
-                (inner_value, None)
-            }
-            Some(Token::Name(name)) if *name != "function" => {
-                (self.look_up_variable(name), Some(*name))
-            }
-            _ if self.is_module_name(at) => return (vec![Piece::FromModuleName], at_next),
-            _ => return (vec![Piece::Unknown], at_next),
+impl<'a, 'f> Evaluation<'a, 'f> {
+    pub fn run(chunks: &'a [Chunk<'a>], file: usize, fields: &'f TableFields<'a>) -> Self {
+        let program = &chunks[file].program;
+        let mut evaluation = Self {
+            chunks,
+            file,
+            program,
+            fields,
+            first_parameters: find_first_parameters(program),
+            loaded_parameters: BTreeSet::new(),
+            values: Vec::new(),
+            modules: Vec::new(),
         };
-        self.apply_suffixes(value, name, at_next, depth)
+        let unknown = only(Piece::Unknown);
+        for node in 0..program.nodes.len() {
+            let value = evaluation.evaluate(node).unwrap_or_else(|| unknown.clone());
+            evaluation.values.push(value);
+            evaluation.note_loaded_module(node);
+        }
+        evaluation
     }
 
-    /// Applies the `.field`, `[key]`, `:method` and `(arguments)` from `at_next` on to `value`.
-    /// `name` is the last name before them, which a call needs to recognise `format`.
-    fn apply_suffixes(
-        &self,
-        mut value: Value<'a>,
-        mut name: Option<&'a str>,
-        mut at_next: usize,
-        depth: usize,
-    ) -> (Value<'a>, usize) {
-        let mut is_method = false;
-        loop {
-            match (self.token(at_next), self.token(at_next + 1)) {
-                // `.field`
-                (Some(Token::Sign(b'.')), Some(Token::Name(key))) => {
-                    value = self.look_up_field(&value, key);
-                    name = Some(*key);
-                    is_method = false;
-                    // Skip the dot. The end of the loop skips the name.
-                    at_next += 1;
-                }
-                // `:method` keeps `value`, which becomes the first argument of the call.
-                (Some(Token::Sign(b':')), Some(Token::Name(method))) => {
-                    name = Some(*method);
-                    is_method = true;
-                    at_next += 1;
-                }
-                // `["field"]`
-                (Some(Token::Sign(b'[')), Some(Token::Text(key))) => {
-                    value = self.look_up_field(&value, key)
-                }
-                // `[expression]`, or a call with a table
-                (Some(Token::Sign(b'[' | b'{')), _) => value = opaque_result_of([&value]),
-                // `(arguments)`, or a call with a string
-                (Some(Token::Sign(b'(') | Token::Text(_)), _) => {
-                    let mut arguments = Vec::new();
-                    if is_method {
-                        arguments.push(value.clone());
-                    }
-                    for argument in self.evaluate_arguments(at_next, depth) {
-                        arguments.push(argument.value);
-                    }
-                    value = self.evaluate_call(&value, name, arguments);
-                    name = None;
-                    is_method = false;
-                }
-                _ => return (value, at_next),
+    /// Here and below, `None` means that nothing is known of the value.
+    fn evaluate(&self, node: NodeId) -> Option<Value<'a>> {
+        let file = self.file;
+        match *self.program.kind(node) {
+            Kind::Text(ref text) => {
+                let start = self.chunks[file].find_start_of_text(node);
+                Some(only(Piece::Literal(
+                    text,
+                    start.map(|byte| Place { file, byte }),
+                )))
             }
-            at_next = self.index_after(at_next);
+            Kind::Concat(ref parts) => self.join(parts),
+            Kind::Varargs if self.is_module_name(node) => Some(only(Piece::FromModuleName)),
+            // `{ ... }`: the first item of a table is the next node.
+            Kind::Table if self.is_module_name(node + 1) => Some(only(Piece::FromModuleName)),
+            Kind::Table => Some(only(Piece::Table(file))),
+            // `... or "default"` is always `...`, because a required file has a name.
+            Kind::Either(left, _) if self.is(left, Piece::FromModuleName) => {
+                Some(only(Piece::FromModuleName))
+            }
+            Kind::Parentheses(value) | Kind::Assignment { value, .. } => {
+                Some(self.values[value].clone())
+            }
+            Kind::LocalUse { .. } | Kind::Global { .. } => self.evaluate_variable(node),
+            Kind::Member {
+                name: KONG_LOADER, ..
+            } => Some(only(Piece::Loader)),
+            Kind::Member { table, name, .. } => match *self.values[table] {
+                [Piece::Table(file)] => self.fields.get(&(file, name)).cloned(),
+                _ => self.evaluate_unknown_operation(&[table]),
+            },
+            Kind::Element { table, .. } => self.evaluate_unknown_operation(&[table]),
+            Kind::Call {
+                function,
+                ref arguments,
+            } => self.evaluate_call(function, arguments),
+            Kind::Function { ref parameters, .. } => {
+                let is_loader = self.loaded_parameters.contains(parameters.first()?);
+                is_loader.then(|| only(Piece::Loader))
+            }
+            _ => None,
         }
     }
 
-    fn look_up_field(&self, table: &Value<'a>, key: &'a str) -> Value<'a> {
-        match table.as_slice() {
-            // Kong's wrapper of `require`.
-            _ if key == "load_module_if_exists" => vec![Piece::Loader],
-            [Piece::Table(file)] => self
-                .fields
-                .get(&(*file, key))
-                .cloned()
-                .unwrap_or_else(|| vec![Piece::Unknown]),
-            _ => opaque_result_of([table]),
-        }
+    /// Whether the node's whole value is this piece.
+    fn is(&self, node: NodeId, piece: Piece<'a>) -> bool {
+        *self.values[node] == [piece]
     }
 
-    /// Evaluates the result of a call. Only `require` and `string.format` are understood. `name` is
-    /// the name by which the function is called, if it has one.
-    fn evaluate_call(
-        &self,
-        function: &Value<'a>,
-        name: Option<&str>,
-        arguments: Vec<Value<'a>>,
-    ) -> Value<'a> {
+    /// Whether the node is a `...` outside any function.
+    fn is_module_name(&self, node: NodeId) -> bool {
+        self.program
+            .nodes
+            .get(node)
+            .is_some_and(|node| matches!(node.kind, Kind::Varargs) && !node.context.is_in_function)
+    }
+
+    fn join(&self, parts: &[NodeId]) -> Option<Value<'a>> {
+        let pieces = parts.iter().flat_map(|part| self.values[*part].iter());
+        let value: Value<'a> = pieces.take(MAX_PIECES + 1).cloned().collect();
+        (value.len() <= MAX_PIECES).then_some(value)
+    }
+
+    fn evaluate_variable(&self, node: NodeId) -> Option<Value<'a>> {
+        if self.program.variable_name(node) == Some("require") {
+            return Some(only(Piece::Loader));
+        }
+        if let Kind::LocalUse {
+            local,
+            assignment: None,
+        } = *self.program.kind(node)
+            && self.first_parameters.contains(&local)
+        {
+            return Some(only(Piece::Parameter(local)));
+        }
+        Some(self.values[self.program.last_assignment(node)?].clone())
+    }
+
+    /// Only loaders and `string.format` are understood.
+    fn evaluate_call(&self, function: NodeId, arguments: &[NodeId]) -> Option<Value<'a>> {
+        let (&first, others) = arguments.split_first()?;
+        // `require "constants"` returns a table of that file.
+        if self.is(function, Piece::Loader) {
+            let (module, None) = split_known_prefix(&self.values[first]) else {
+                return None;
+            };
+            return Some(only(Piece::Table(file_of(self.chunks, &module)?)));
+        }
+
         // The suffixes also match local aliases, such as `local str_fmt = string.format`.
-        let is_format = name.is_some_and(|name| name.ends_with("format") || name.ends_with("fmt"));
-        match (function.as_slice(), arguments.split_first()) {
-            // `require "constants"` returns a table of that file.
-            ([Piece::Loader], Some((module, _))) => match split_known_prefix(module) {
-                (module, None) => vec![self.file_of(&module).map_or(Piece::Unknown, Piece::Table)],
-                _ => vec![Piece::Unknown],
-            },
-            (_, Some((pattern, values))) if is_format => match pattern.as_slice() {
-                [Piece::Literal(pattern, place)] => evaluate_format(pattern, *place, values),
-                _ => opaque_result_of(&arguments),
-            },
-            _ => opaque_result_of(&arguments),
+        let name = self.program.last_name(function).unwrap_or_default();
+        let is_format = name.ends_with("format") || name.ends_with("fmt");
+        if is_format && let [Piece::Literal(pattern, place)] = *self.values[first] {
+            let values = Vec::from_iter(others.iter().map(|other| self.values[*other].clone()));
+            let pieces = evaluate_format(pattern, place, &values);
+            return (pieces.len() <= MAX_PIECES).then(|| pieces.into());
+        }
+        self.evaluate_unknown_operation(arguments)
+    }
+
+    /// kctl keeps only whether the result depends on `...`.
+    fn evaluate_unknown_operation(&self, operands: &[NodeId]) -> Option<Value<'a>> {
+        let is_derived = operands
+            .iter()
+            .any(|operand| self.values[*operand].contains(&Piece::FromModuleName));
+        is_derived.then(|| only(Piece::FromModuleName))
+    }
+
+    fn note_loaded_module(&mut self, node: NodeId) {
+        let Some(module) = self.find_module_argument(node) else {
+            return;
+        };
+        if let [Piece::Parameter(parameter)] = *self.values[module] {
+            self.loaded_parameters.insert(parameter);
+        } else {
+            self.modules.push(module);
+        }
+    }
+
+    /// If the node is a call that loads a module, returns the argument that names the module.
+    fn find_module_argument(&self, node: NodeId) -> Option<NodeId> {
+        let Kind::Call {
+            function,
+            ref arguments,
+        } = *self.program.kind(node)
+        else {
+            return None;
+        };
+        let name = self.program.last_name(function)?;
+        let is_variable = self.program.variable(function).is_some()
+            || self.program.dotted_name(function) == Some(("_G", name));
+        match (name, &arguments[..]) {
+            (KONG_LOADER, &[module, ..]) => Some(module),
+            _ if !is_variable => None,
+            ("require", &[module, ..]) => Some(module),
+            ("pcall", &[callee, module, ..]) | ("xpcall", &[callee, _, module, ..]) => {
+                self.is(callee, Piece::Loader).then_some(module)
+            }
+            (_, &[module, ..]) if self.is(function, Piece::Loader) => Some(module),
+            _ => None,
         }
     }
 }
 
-/// The result of an unknown operation on these values. kctl keeps only whether it depends on `...`.
-fn opaque_result_of<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
-    let is_derived = values
-        .into_iter()
-        .any(|value| value.contains(&Piece::FromModuleName));
-    vec![if is_derived {
-        Piece::FromModuleName
-    } else {
-        Piece::Unknown
-    }]
+/// A value of one piece.
+pub(super) fn only(piece: Piece<'_>) -> Value<'_> {
+    Rc::new([piece])
+}
+
+/// Finds each `a` of `function f(a)` and `local f = function(a)`. Only the calls of such functions
+/// can be found again.
+fn find_first_parameters(program: &Program<'_>) -> BTreeSet<NodeId> {
+    let mut first_parameters = BTreeSet::new();
+    for node in &program.nodes {
+        let Kind::Assignment {
+            target,
+            value,
+            form,
+        } = node.kind
+        else {
+            continue;
+        };
+        let is_named = match form {
+            Form::Definition => program.variable(target).is_some(),
+            Form::Single => matches!(program.kind(target), Kind::Local { .. }),
+            Form::Other => false,
+        };
+        if is_named && let Kind::Function { parameters, .. } = program.kind(value) {
+            first_parameters.extend(parameters.first());
+        }
+    }
+    first_parameters
 }
 
 /// Evaluates `string.format(pattern, values…)`. From the first directive other than `%s` on, the
 /// result is unknown. `place` is the position of the pattern in the source.
-fn evaluate_format<'a>(pattern: &'a str, place: Option<Place>, values: &[Value<'a>]) -> Value<'a> {
+fn evaluate_format<'a>(
+    pattern: &'a str,
+    place: Option<Place>,
+    values: &[Value<'a>],
+) -> Vec<Piece<'a>> {
     let mut result = Vec::new();
     let mut offset = 0;
     let mut values = values.iter();

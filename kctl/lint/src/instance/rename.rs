@@ -14,12 +14,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::{DECLARATION_FILE, LoadedPackage, Package, Scan, Token};
+use kctl_package::lua::{Kind, NodeId, Scan};
+use kctl_package::{DECLARATION_FILE, LoadedPackage, Package};
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{PluginName, is_bundled};
+use kctl_shared::name::PluginName;
 
-use super::expression::{Piece, Place, split_known_prefix};
-use super::reader::{Argument, Chunk, Names, file_of, read};
+use super::chunk::{Chunk, Place, file_of};
+use super::expression::{Piece, split_known_prefix};
+use super::reader::{Argument, Names, read};
 use super::{Changes, edit_module, rebuild, unsupported, wrap};
 
 /// The start of the name of every module of a plugin.
@@ -100,7 +102,7 @@ struct Renamer<'a> {
     new: &'a str,
     /// How many of the files are the plugin's own; the libraries follow.
     plugin_file_count: usize,
-    /// The path, source and tokens of each file.
+    /// The path, source and program of each file.
     chunks: &'a [Chunk<'a>],
     /// For each file, the expressions that may contain the plugin's name.
     names: Vec<Names<'a>>,
@@ -148,21 +150,21 @@ impl<'a> Renamer<'a> {
             && !is_inside_longer_name
     }
 
-    /// The file as the user knows it, with the line of a token.
-    fn describe_position(&self, file: usize, token: Option<usize>) -> String {
+    /// The file as the user knows it, with the line of an expression.
+    fn describe_position(&self, file: usize, node: Option<NodeId>) -> String {
         let chunk = &self.chunks[file];
         let path = self
             .origins
             .iter()
             .find(|(to, _)| to == chunk.path)
             .map_or(chunk.path, |(_, from)| from);
-        token.map_or(path.to_owned(), |at| {
-            format!("{path}:{}", chunk.spans.get(at).map_or(0, |span| span.line))
+        node.map_or(path.to_owned(), |node| {
+            format!("{path}:{}", chunk.first_line(node))
         })
     }
 
     fn cannot_follow_error(&self, file: usize, module: &Argument<'_>) -> Fault {
-        let position = self.describe_position(file, Some(module.at));
+        let position = self.describe_position(file, Some(module.node));
         unsupported(
             format!("{position} requires a module by a name that kctl cannot follow"),
             CANNOT_FOLLOW_HINT,
@@ -196,9 +198,9 @@ impl<'a> Renamer<'a> {
     /// cannot edit.
     fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
         for (file, chunk) in self.chunks.iter().enumerate().take(self.plugin_file_count) {
-            let error_at = |token, why: &str, hint| {
+            let error_at = |node, why: &str, hint| {
                 unsupported(
-                    format!("{} {why}", self.describe_position(file, token)),
+                    format!("{} {why}", self.describe_position(file, node)),
                     hint,
                 )
             };
@@ -209,7 +211,7 @@ impl<'a> Renamer<'a> {
             {
                 let why = "derives the name of a shared dictionary from the plugin's name";
                 return Err(error_at(
-                    Some(dict.at),
+                    Some(dict.node),
                     why,
                     "write the dictionary's name as a string",
                 ));
@@ -242,7 +244,7 @@ impl<'a> Renamer<'a> {
         let mut edits = Edits::new();
         for names in self.names.iter().take(self.plugin_file_count) {
             for value in &names.plugin {
-                if let [Piece::Literal(text, Some(place))] = value.as_slice()
+                if let [Piece::Literal(text, Some(place))] = &value[..]
                     && *text == self.old
                     && !self.is_library(place.file)
                 {
@@ -259,13 +261,13 @@ impl<'a> Renamer<'a> {
         let mut edits = Edits::new();
         for (file, chunk) in self.chunks.iter().enumerate() {
             let strings = chunk
-                .tokens
+                .program
+                .nodes
                 .iter()
-                .zip(&chunk.spans)
-                .filter(|(token, _)| matches!(token, Token::Text(_)));
-            for (_, span) in strings {
-                for offset in self.find_mentions(&chunk.source[span.bytes.clone()]) {
-                    let byte = span.bytes.start + offset;
+                .filter(|node| matches!(node.kind, Kind::Text(_)));
+            for string in strings {
+                for offset in self.find_mentions(&chunk.source[string.bytes.clone()]) {
+                    let byte = string.bytes.start + offset;
                     edits.insert(Place { file, byte }, self.name_replacement());
                 }
             }
@@ -404,12 +406,13 @@ impl<'a> Renamer<'a> {
         let moved_prefix = self.moved_prefix();
         let start = Place {
             file,
-            byte: chunk.spans[module.at].bytes.start,
+            byte: chunk.program.nodes[module.node].bytes.start,
         };
         // `require "lib"` becomes `require "PREFIX.lib"`, and `require(name)` becomes
         // `require("PREFIX." .. name)`.
-        let (place, new_text) = match (&chunk.tokens[module.at], module.value.first()) {
-            (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => (*place, moved_prefix),
+        let begins_with_string = b"\"'[".contains(&chunk.source[start.byte]);
+        let (place, new_text) = match module.value.first() {
+            Some(Piece::Literal(_, Some(place))) if begins_with_string => (*place, moved_prefix),
             _ => (start, format!("\"{moved_prefix}\" .. ")),
         };
         let edit = Edit {
@@ -431,11 +434,7 @@ impl<'a> Renamer<'a> {
     /// The known prefix that an argument of `require` must have after the edits.
     fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
         let (name, _) = split_known_prefix(&module.value);
-        // The reader may join the strings of two branches into one name, as in Kong's acme.
-        let is_joined = is_bundled(self.old)
-            && self.find_required_file(module).is_none()
-            && self.find_mentions(name.as_bytes()).next().is_some();
-        if self.is_plugin_module(&name) || is_joined {
+        if self.is_plugin_module(&name) {
             let old_root = format!("{ROOT}{}", self.old);
             let new_root = format!("{ROOT}{}", self.new);
             name.replacen(&old_root, &new_root, 1)

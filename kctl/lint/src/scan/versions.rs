@@ -10,7 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::{KnownKong, Require, Scan, module_name};
+use kctl_package::lua::{Require, Scan};
+use kctl_package::{KnownKong, module_name};
 use kctl_shared::codes::Code;
 
 use super::{Sources, plugin_of};

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_package::lua::{Kind, NodeId, Program};
+
 use super::Facts;
 use super::pdk::{self, PHASES};
-use super::program::{Kind, NodeId, Program};
 
 /// Limit for the values of a slot, which bounds the work. Further ones become [`Value::Unknown`].
 const MAX_VALUES: usize = 24;
@@ -66,6 +67,8 @@ struct Contents<'a> {
 
 pub struct Flow<'a> {
     program: &'a Program<'a>,
+    /// The [`Kind::Result`] of each module's file.
+    modules: BTreeMap<String, NodeId>,
     facts: &'a Facts,
     /// `kong.plugins.NAME.`
     module_prefix: &'a str,
@@ -79,15 +82,18 @@ pub struct Flow<'a> {
 }
 
 impl<'a> Flow<'a> {
-    pub fn solve(program: &'a Program<'a>, facts: &'a Facts, module_prefix: &'a str) -> Self {
+    pub fn solve(
+        program: &'a Program<'a>,
+        modules: BTreeMap<String, NodeId>,
+        facts: &'a Facts,
+        module_prefix: &'a str,
+    ) -> Self {
         let mut flow = Self {
             program,
             facts,
             module_prefix,
-            handler: program
-                .modules
-                .get(&format!("{module_prefix}handler"))
-                .copied(),
+            handler: modules.get(&format!("{module_prefix}handler")).copied(),
+            modules,
             nodes: program.nodes.iter().map(|_| Contents::default()).collect(),
             members: BTreeMap::new(),
             current: 0,
@@ -114,7 +120,7 @@ impl<'a> Flow<'a> {
     }
 
     pub fn values(&self, node: NodeId) -> &[Value<'a>] {
-        &self.nodes[node].values
+        &self.nodes[find_holder(self.program, node)].values
     }
 
     /// Whether the plugin sets this member anywhere.
@@ -135,7 +141,7 @@ impl<'a> Flow<'a> {
 
     fn open(&mut self, slot: Slot<'a>) -> &mut Contents<'a> {
         match slot {
-            Slot::Node(node) => &mut self.nodes[node],
+            Slot::Node(node) => &mut self.nodes[find_holder(self.program, node)],
             Slot::Member(table, name) => self.members.entry((table, name)).or_default(),
         }
     }
@@ -196,7 +202,7 @@ impl<'a> Flow<'a> {
             Kind::Member { table, name, .. } => self.follow(Slot::Node(table), |flow, table| {
                 flow.read_member(table, name)
             }),
-            Kind::Element(table) => self.follow(Slot::Node(table), |flow, table| {
+            Kind::Element { table, .. } => self.follow(Slot::Node(table), |flow, table| {
                 [
                     flow.read_member(table, ELEMENT),
                     flow.read(Slot::Member(table, DISPATCH)),
@@ -213,7 +219,7 @@ impl<'a> Flow<'a> {
                 Value::Library(path) => flow.call_library(path, arguments),
                 _ => flow.call(function, 0, arguments),
             }),
-            Kind::Assignment { target, value } => {
+            Kind::Assignment { target, value, .. } => {
                 self.assign(target, value);
                 Vec::new()
             }
@@ -225,16 +231,22 @@ impl<'a> Flow<'a> {
                 }
                 Vec::new()
             }
-            Kind::Result | Kind::Local { .. } | Kind::Other | Kind::Text(_) | Kind::Suffix(_) => {
-                Vec::new()
-            }
+            Kind::Result
+            | Kind::Local { .. }
+            | Kind::Other
+            | Kind::Text(_)
+            | Kind::Concat(_)
+            | Kind::Nil
+            | Kind::Varargs => Vec::new(),
+            // See `find_holder`.
+            Kind::LocalUse { .. } | Kind::Parentheses(_) | Kind::Both(..) => Vec::new(),
         }
     }
 
     fn assign(&mut self, target: NodeId, value: NodeId) {
         match *self.program.kind(target) {
             Kind::Global { name, .. } => self.copy(value, Slot::Member(Value::GLOBALS, name)),
-            Kind::Element(table) => self.assign_member(table, ELEMENT, value),
+            Kind::Element { table, .. } => self.assign_member(table, ELEMENT, value),
             Kind::Member { table, name, .. } => self.assign_member(table, name, value),
             _ => self.copy(value, Slot::Node(target)),
         }
@@ -325,7 +337,7 @@ impl<'a> Flow<'a> {
 
     fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
         match (path, arguments) {
-            ("require", &[name]) if matches!(self.program.kind(name), Kind::Text(QUEUE)) => {
+            ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
                 return vec![Value::Library(QUEUE)];
             }
             ("require", &[name]) => {
@@ -339,7 +351,7 @@ impl<'a> Flow<'a> {
                 return self.read(Slot::Node(table));
             }
             ("rawset", &[table, key, value]) => {
-                if let Kind::Text(name) = *self.program.kind(key) {
+                if let Some(name) = self.program.text(key) {
                     self.assign_member(table, name, value);
                 }
             }
@@ -366,9 +378,25 @@ impl<'a> Flow<'a> {
         let module = match self.program.kind(name) {
             Kind::Text(module) => module.replace('/', "."),
             // As in `"kong.plugins." .. name .. ".access"`.
-            Kind::Suffix(end) => format!("{}{}", self.module_prefix, end.trim_start_matches('.')),
+            Kind::Concat(parts) => {
+                let end = self.program.text(*parts.last()?)?;
+                format!("{}{}", self.module_prefix, end.trim_start_matches('.'))
+            }
             _ => return None,
         };
-        self.program.modules.get(&module).copied()
+        self.modules.get(&module).copied()
+    }
+}
+
+/// The node whose slot holds the values of `node`. All uses of a variable share one slot.
+fn find_holder(program: &Program<'_>, mut node: NodeId) -> NodeId {
+    loop {
+        node = match *program.kind(node) {
+            Kind::LocalUse { local, .. } => local,
+            Kind::Parentheses(inner) => inner,
+            // Only the last operand of `and` can be the result and have members.
+            Kind::Both(_, last) => last,
+            _ => return node,
+        };
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kctl_package::lua::{Access, Kind, Node, Program};
 use kctl_shared::codes::Code;
 
 use super::Facts;
 use super::flow::{Flow, Value};
-use super::program::{Access, Kind, Node, Program};
 use super::spelling::find_closest;
 use crate::job::RawFinding;
 
@@ -44,6 +44,7 @@ pub fn check_file<'a>(
                 name,
                 scope,
                 access,
+                ..
             } => reads.entry(name).or_default().push((node, scope, access)),
             _ if changes_environment(program, flow, node) => return Vec::new(),
             _ => {}
@@ -99,7 +100,7 @@ fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &Node<'_>) 
     };
     match (flow.values(*function), &arguments[..]) {
         ([Value::Library("module" | "setfenv")], _) => true,
-        ([Value::Library("require")], &[name]) => matches!(program.kind(name), Kind::Text("pl")),
+        ([Value::Library("require")], &[name]) => program.text(name) == Some("pl"),
         _ => false,
     }
 }

@@ -3,6 +3,12 @@
 
 use std::ops::Range;
 
+/// Without `goto`, which LuaJIT also allows as a name.
+pub const KEYWORDS: [&str; 21] = [
+    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
+    "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
+];
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token<'a> {
     /// An identifier or a keyword.

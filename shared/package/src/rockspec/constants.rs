@@ -10,17 +10,13 @@ use kctl_shared::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
 use crate::error::{packing_error, quote_name};
-use crate::lua::{Span, Token, tokenize};
+use crate::lua::{KEYWORDS, Span, Token, tokenize};
 
 /// Bytes of a rockspec. Its tokens take some fifty times as much memory.
 const MAX_SOURCE: usize = 128 << 10;
 /// Bytes that reading variables may copy. `a = a .. a` doubles a value with every line.
 const MAX_COPIED: usize = 1 << 20;
 const MAX_DEPTH: usize = 16;
-const KEYWORDS: [&str; 21] = [
-    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
-    "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
-];
 
 /// Evaluates the rockspec `source`; `name` is its file name, for errors.
 ///

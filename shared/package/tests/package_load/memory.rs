@@ -145,6 +145,14 @@ fn often_copied_constants() -> Vec<u8> {
     tar.file(b"w/handler.lua", constants.as_bytes()).tgz()
 }
 
+/// The items of a list cost the parser of Lua the most memory.
+fn densest_handler() -> Vec<u8> {
+    let handler = format!("return {{ {} }}", "1,".repeat(1 << 20));
+    Tar::default()
+        .file(b"w/handler.lua", handler.as_bytes())
+        .tgz()
+}
+
 /// Each case has a description, an archive, and the expected error code or `OK`.
 fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let huge_file_header = Header::file(b"kong/plugins/probe/handler.lua", 10 << 30).bytes();
@@ -195,6 +203,11 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         (
             "constants that are used often",
             often_copied_constants(),
+            "OK",
+        ),
+        (
+            "a handler with a token in each byte",
+            densest_handler(),
             "OK",
         ),
         (

@@ -1,0 +1,304 @@
+//! Parses Lua's expressions, from the operator that binds least (`or`) down to single operands.
+//!
+//! `start` is the index of an expression's first token.
+
+use super::{END_OF_FILE, Parser, Syntax};
+use crate::lua::program::{Access, Form, Kind, NodeId, Variable};
+use crate::lua::tokens::Token;
+
+const COMPARISONS: [&str; 6] = ["<", "<=", ">", ">=", "==", "~="];
+const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "%", "^"];
+/// The dot is here because the tokenizer splits the number `.5`.
+const PREFIXES: [&str; 4] = ["not", "-", "#", "."];
+/// All but the first show that a table constructor lacks its `}`.
+const TABLE_ENDS: [&str; 6] = ["}", END_OF_FILE, "local", "return", "if", "for"];
+
+impl<'a> Parser<'a, '_> {
+    pub(super) fn read_expression(&mut self) -> NodeId {
+        self.descend(Self::read_or)
+            .unwrap_or_else(|| self.add(Kind::Unknown))
+    }
+
+    fn read_or(&mut self) -> NodeId {
+        let start = self.at;
+        let mut left = self.read_and();
+        while self.accept("or") {
+            let right = self.read_and();
+            left = self.add_from(start, Kind::Either(left, right));
+        }
+        left
+    }
+
+    fn read_and(&mut self) -> NodeId {
+        let start = self.at;
+        let mut left = self.read_operation(&COMPARISONS, Self::read_concat);
+        while self.accept("and") {
+            let right = self.read_operation(&COMPARISONS, Self::read_concat);
+            left = self.add_from(start, Kind::Both(left, right));
+        }
+        left
+    }
+
+    fn read_concat(&mut self) -> NodeId {
+        let start = self.at;
+        let parts = self.read_list("..", |parser| {
+            parser.read_operation(&ARITHMETIC, Self::read_prefixed)
+        });
+        match parts[..] {
+            [only] => only,
+            _ => self.add_from(start, Kind::Concat(parts)),
+        }
+    }
+
+    /// Reads one operand, or several with `operators` between them whose result does not matter.
+    fn read_operation(
+        &mut self,
+        operators: &[&str],
+        read_operand: fn(&mut Self) -> NodeId,
+    ) -> NodeId {
+        let start = self.at;
+        let mut value = read_operand(self);
+        while operators.contains(&self.peek(0)) {
+            self.advance();
+            read_operand(self);
+            value = self.add_from(start, Kind::Other);
+        }
+        value
+    }
+
+    fn read_prefixed(&mut self) -> NodeId {
+        let start = self.at;
+        while PREFIXES.contains(&self.peek(0)) {
+            self.advance();
+        }
+        let has_prefix = self.at > start;
+        let operand = self.read_operand();
+        if has_prefix {
+            self.add_from(start, Kind::Other)
+        } else {
+            operand
+        }
+    }
+
+    fn read_operand(&mut self) -> NodeId {
+        let start = self.at;
+        match (self.peek(0), self.peek_token()) {
+            ("nil", _) => self.read_token_as(Kind::Nil),
+            ("...", _) => self.read_token_as(Kind::Varargs),
+            ("true" | "false", _) | (_, Some(Token::Other)) => self.read_token_as(Kind::Other),
+            (_, Some(Token::Text(text))) => self.read_token_as(Kind::Text(text.clone())),
+            ("function", _) => {
+                self.advance();
+                self.read_function(start, None)
+            }
+            ("{", _) => self.read_table(),
+            ("(", _) => self.read_path(),
+            // In `a = b = 1`, the value of `a` is missing.
+            _ if self.is_at_name() && self.peek(1) != "=" => self.read_path(),
+            _ => {
+                self.syntax = Syntax::Guessed;
+                self.add(Kind::Unknown)
+            }
+        }
+    }
+
+    fn read_token_as(&mut self, kind: Kind<'a>) -> NodeId {
+        self.advance();
+        self.add(kind)
+    }
+
+    pub(super) fn read_variable(&mut self) -> NodeId {
+        let name = self.read_name();
+        let variable = self.variables.resolve(name);
+        let assignment = self.variables.last_assignment(variable);
+        self.add(match variable {
+            Variable::Local(local) => Kind::LocalUse { local, assignment },
+            Variable::Global(name) => Kind::Global {
+                name,
+                scope: self.variables.last_local(),
+                access: self.classify_read(name),
+                assignment,
+            },
+        })
+    }
+
+    /// Tells from the two tokens on each side how the code uses the name that was just read.
+    fn classify_read(&self, name: &str) -> Access {
+        let before = [self.peek(-3), self.peek(-2)];
+        let after = [self.peek(0), self.peek(1)];
+        match (before, after) {
+            (["type", "("], [")", _]) => Access::Probe,
+            ([target, "="], ["or", _]) if target == name => Access::Probe,
+            (_, ["==" | "~=", "nil"]) => Access::Test,
+            (
+                [_, "if" | "elseif" | "not" | "and" | "=" | "(" | "return"],
+                ["then" | "and" | "or", _],
+            ) => Access::Test,
+            _ => Access::Read,
+        }
+    }
+
+    /// Reads a variable or parentheses, with the members and calls that follow.
+    pub(super) fn read_path(&mut self) -> NodeId {
+        let start = self.at;
+        let mut value = if self.accept("(") {
+            let inner = self.read_expression();
+            self.expect(")");
+            self.add_from(start, Kind::Parentheses(inner))
+        } else {
+            self.read_variable()
+        };
+        loop {
+            let is_at_label = self.peek(0) == ":" && self.peek(1) == ":";
+            value = if self.accept(".") {
+                self.read_member(start, value)
+            } else if self.accept("[") {
+                self.read_index(start, value)
+            } else if !is_at_label && self.accept(":") {
+                let method = self.read_member(start, value);
+                self.read_call(start, method, vec![value])
+            } else if self.peek(0) == "(" || self.is_at_bare_argument() {
+                self.read_call(start, value, Vec::new())
+            } else {
+                return value;
+            };
+        }
+    }
+
+    /// A call with one string or table needs no parentheses.
+    fn is_at_bare_argument(&self) -> bool {
+        matches!(self.peek_token(), Some(Token::Text(_) | Token::Sign(b'{')))
+    }
+
+    pub(super) fn read_member(&mut self, start: usize, table: NodeId) -> NodeId {
+        let member = Kind::Member {
+            table,
+            name: self.read_name(),
+            access: Access::Read,
+            is_quoted: false,
+        };
+        self.add_from(start, member)
+    }
+
+    /// Reads the rest of `[key]`.
+    fn read_index(&mut self, start: usize, table: NodeId) -> NodeId {
+        let key = self.read_expression();
+        let kind = match self.program.kind(key) {
+            Kind::Text(_) => Kind::Member {
+                table,
+                name: self.peek(-1).trim_matches(['"', '\'', '[', ']']),
+                access: Access::Read,
+                is_quoted: true,
+            },
+            _ => Kind::Element {
+                table,
+                key: Some(key),
+            },
+        };
+        self.expect("]");
+        self.add_from(start, kind)
+    }
+
+    fn read_call(&mut self, start: usize, function: NodeId, mut arguments: Vec<NodeId>) -> NodeId {
+        if self.is_at_bare_argument() {
+            arguments.push(self.read_operand());
+        } else {
+            self.expect("(");
+            if self.peek(0) != ")" {
+                arguments.extend(self.read_list(",", Self::read_expression));
+            }
+            self.expect(")");
+        }
+        self.add_from(
+            start,
+            Kind::Call {
+                function,
+                arguments,
+            },
+        )
+    }
+
+    fn read_table(&mut self) -> NodeId {
+        let start = self.at;
+        let table = self.read_token_as(Kind::Table);
+        self.context.table_depth += 1;
+        // The items of a list share one target, because data files have many of them.
+        let mut list = None;
+        while !TABLE_ENDS.contains(&self.peek(0)) {
+            if self.accept(",") || self.accept(";") {
+                continue;
+            }
+            if let Some(member) = self.read_key(table) {
+                self.expect("=");
+                let value = self.read_expression();
+                self.assign(member, value, Form::Single);
+            } else if let Some(item) = self.read_list_item() {
+                let element =
+                    list.get_or_insert_with(|| self.add(Kind::Element { table, key: None }));
+                self.assign(*element, item, Form::Other);
+            } else {
+                self.skip_unexpected_token();
+            }
+        }
+        self.context.table_depth -= 1;
+        self.expect("}");
+
+        // The node had to exist before its fields, and its end is known only now.
+        let span = self.span_from(start);
+        self.program.nodes[table].line = span.line;
+        self.program.nodes[table].bytes = span.bytes;
+        table
+    }
+
+    fn read_key(&mut self, table: NodeId) -> Option<NodeId> {
+        let start = self.at;
+        if self.accept("[") {
+            Some(self.read_index(start, table))
+        } else if self.is_at_name() && self.peek(1) == "=" {
+            Some(self.read_member(start, table))
+        } else {
+            None
+        }
+    }
+
+    /// `None` if no expression begins here.
+    fn read_list_item(&mut self) -> Option<NodeId> {
+        let start = self.at;
+        let item = self.read_expression();
+        (self.at > start).then_some(item)
+    }
+
+    /// Reads the parameters and the body of a function.
+    pub(super) fn read_function(
+        &mut self,
+        start: usize,
+        implicit_parameter: Option<&'a str>,
+    ) -> NodeId {
+        let outer = self.context;
+        let result = self.add(Kind::Result);
+        self.context.result = result;
+        self.context.is_in_function = true;
+        let parameters = self.read_in_scope(|parser| {
+            let parameters = parser.read_parameters(implicit_parameter);
+            parser.read_block("end");
+            parameters
+        });
+        self.context = outer;
+        self.add_from(start, Kind::Function { parameters, result })
+    }
+
+    fn read_parameters(&mut self, implicit_parameter: Option<&'a str>) -> Vec<NodeId> {
+        let mut parameters = Vec::from_iter(implicit_parameter.map(|name| self.declare(name)));
+        self.expect("(");
+        while self.is_at_name() {
+            let name = self.advance();
+            parameters.push(self.declare(name));
+            if !self.accept(",") {
+                break;
+            }
+        }
+        self.accept("...");
+        self.expect(")");
+        parameters
+    }
+}

@@ -1,0 +1,227 @@
+//! Parsed Lua: a flat list of expressions and assignments, the *nodes*.
+//!
+//! A node comes after all nodes that it refers to, and statements have the order of the source. So
+//! one loop over the nodes can evaluate them, without recursion. `local a = "x" f(a)` becomes:
+//!
+//! ```text
+//! 0 Result    2 Local a             4 Global f                 6 Call of 4 with 5
+//! 1 Text x    3 Assignment 2 = 1    5 LocalUse of 2, set by 3
+//! ```
+
+use std::iter::successors;
+use std::ops::Range;
+
+/// An index into [`Program::nodes`].
+pub type NodeId = usize;
+
+/// The nodes of one or more files. Each file begins with its [`Kind::Result`].
+#[derive(Debug, Default)]
+pub struct Program<'a> {
+    pub nodes: Vec<Node<'a>>,
+}
+
+#[derive(Debug)]
+pub struct Node<'a> {
+    pub kind: Kind<'a>,
+    pub file: &'a str,
+    /// The line of its last token, from 1.
+    pub line: usize,
+    /// Where an expression is in the file. Other nodes have the token that was read last.
+    pub bytes: Range<usize>,
+    pub context: Context,
+}
+
+/// What surrounds a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Context {
+    /// The [`Kind::Result`] of the innermost function, or else of the file.
+    pub result: NodeId,
+    pub is_in_function: bool,
+    /// Anywhere between an `if` and its `end`.
+    pub is_in_if: bool,
+    /// The number of table constructors.
+    pub table_depth: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    /// A read that only tests the value, as in `if x then`.
+    Test,
+    /// A read that expects no value, as in `type(x)` or `x = x or 1`.
+    Probe,
+    Write,
+}
+
+/// Identifies a variable within a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Variable<'a> {
+    /// By its declaration.
+    Local(NodeId),
+    Global(&'a str),
+}
+
+#[derive(Debug)]
+pub enum Kind<'a> {
+    /// An expression whose value does not matter, such as a sum.
+    Other,
+    /// A value that is not followed, such as the second result of a call.
+    Unknown,
+    Nil,
+    /// `...`
+    Varargs,
+    /// A string literal, with its escapes decoded.
+    Text(String),
+    /// `a .. b .. c`
+    Concat(Vec<NodeId>),
+    /// The declaration of a variable or parameter.
+    Local {
+        name: &'a str,
+        /// The previous declaration that is still visible.
+        outer: Option<NodeId>,
+    },
+    LocalUse {
+        local: NodeId,
+        /// See [`Program::last_assignment`].
+        assignment: Option<NodeId>,
+    },
+    Global {
+        name: &'a str,
+        /// The last local variable that is visible there.
+        scope: Option<NodeId>,
+        access: Access,
+        /// See [`Program::last_assignment`].
+        assignment: Option<NodeId>,
+    },
+    Member {
+        table: NodeId,
+        name: &'a str,
+        access: Access,
+        /// It is written as `["name"]`.
+        is_quoted: bool,
+    },
+    /// A member whose key is no string literal. An item of a list has no `key`.
+    Element {
+        table: NodeId,
+        key: Option<NodeId>,
+    },
+    /// `a or b`
+    Either(NodeId, NodeId),
+    /// `a and b`
+    Both(NodeId, NodeId),
+    Parentheses(NodeId),
+    /// A table constructor. Its fields follow as assignments to its members.
+    Table,
+    Function {
+        parameters: Vec<NodeId>,
+        result: NodeId,
+    },
+    /// The first value that a function or a file returns. `return` assigns to it.
+    Result,
+    /// In `a:f()`, the first argument is `a`.
+    Call {
+        function: NodeId,
+        arguments: Vec<NodeId>,
+    },
+    Assignment {
+        target: NodeId,
+        value: NodeId,
+        form: Form,
+    },
+}
+
+/// How an assignment is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// `a = 1` with one target, also after `local` and in a table constructor.
+    Single,
+    /// `function a() end`
+    Definition,
+    /// One of several targets, a variable of a loop, an item of a list, or a `return`.
+    Other,
+}
+
+impl<'a> Program<'a> {
+    pub fn kind(&self, node: NodeId) -> &Kind<'a> {
+        &self.nodes[node].kind
+    }
+
+    /// The text of a string literal.
+    pub fn text(&self, node: NodeId) -> Option<&str> {
+        match self.kind(node) {
+            Kind::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// The variable that the node declares or uses.
+    pub fn variable(&self, node: NodeId) -> Option<Variable<'a>> {
+        match *self.kind(node) {
+            Kind::Local { .. } => Some(Variable::Local(node)),
+            Kind::LocalUse { local, .. } => Some(Variable::Local(local)),
+            Kind::Global { name, .. } => Some(Variable::Global(name)),
+            _ => None,
+        }
+    }
+
+    /// The name of a local or global variable. Libraries are recognized by it, because code often
+    /// begins with `local ngx = ngx`.
+    pub fn variable_name(&self, node: NodeId) -> Option<&'a str> {
+        match *self.kind(node) {
+            Kind::Local { name, .. } | Kind::Global { name, .. } => Some(name),
+            Kind::LocalUse { local, .. } => self.variable_name(local),
+            _ => None,
+        }
+    }
+
+    /// `format` for the variable `format`, for `string.format` and for `text:format`.
+    pub fn last_name(&self, node: NodeId) -> Option<&'a str> {
+        match *self.kind(node) {
+            Kind::Member {
+                name,
+                is_quoted: false,
+                ..
+            } => Some(name),
+            _ => self.variable_name(node),
+        }
+    }
+
+    /// Both names of an expression like `os.exit`.
+    pub fn dotted_name(&self, node: NodeId) -> Option<(&'a str, &'a str)> {
+        match *self.kind(node) {
+            Kind::Member {
+                table,
+                name,
+                is_quoted: false,
+                ..
+            } => Some((self.variable_name(table)?, name)),
+            _ => None,
+        }
+    }
+
+    /// For the use of a variable: the nearest assignment to it above, but not one in another branch
+    /// of the same `if`. `None` if there is none, or if it has [`Form::Other`].
+    pub fn last_assignment(&self, node: NodeId) -> Option<NodeId> {
+        let (Kind::LocalUse { assignment, .. } | Kind::Global { assignment, .. }) =
+            *self.kind(node)
+        else {
+            return None;
+        };
+        match self.kind(assignment?) {
+            Kind::Assignment {
+                form: Form::Other, ..
+            } => None,
+            _ => assignment,
+        }
+    }
+
+    /// The variables that are visible from `scope`, innermost first.
+    pub fn list_locals(&self, scope: Option<NodeId>) -> impl Iterator<Item = (NodeId, &'a str)> {
+        let describe = move |node: Option<NodeId>| match *self.kind(node?) {
+            Kind::Local { name, outer } => Some((node?, name, outer)),
+            _ => None,
+        };
+        successors(describe(scope), move |(_, _, outer)| describe(*outer))
+            .map(|(node, name, _)| (node, name))
+    }
+}

@@ -1,0 +1,172 @@
+//! Finds a file's calls of `require`, and whether the file can go on without each module.
+//!
+//! A call is *protected* if `pcall` or `xpcall` catches its error. Such a call *tries* the module.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::constants::Constants;
+use super::program::{Kind, NodeId, Program};
+
+/// A call of `require`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Require {
+    /// The module, with `.` between its parts; `None` where the code computes the name.
+    pub module: Option<String>,
+    /// From 1.
+    pub line: usize,
+    /// The code can go on without the module, for example because it tries it in a `pcall`.
+    pub optional: bool,
+    /// This call itself is in a `pcall` or `xpcall`.
+    is_protected: bool,
+    /// In a branch of an `if`, or after `and`.
+    pub conditional: bool,
+    /// In a function, so loading the file may not reach it.
+    pub deferred: bool,
+}
+
+/// The nodes of one call.
+struct RequireCall {
+    /// The name `require`.
+    function: NodeId,
+    module: NodeId,
+    /// It has the form `pcall(require, module)`.
+    is_passed_to_pcall: bool,
+}
+
+/// Returns the first `limit` calls, in the order of the source.
+pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -> Vec<Require> {
+    let mut calls: Vec<_> = program
+        .nodes
+        .iter()
+        .filter_map(|node| read_call(program, &node.kind))
+        .take(limit)
+        .collect();
+    calls.sort_by_key(|call| call.function);
+
+    let protected_functions = find_protected_functions(program);
+    let mut starts_after_or = BTreeSet::new();
+    let mut starts_after_and = BTreeSet::new();
+    for node in &program.nodes {
+        match node.kind {
+            Kind::Either(_, right) => starts_after_or.insert(program.nodes[right].bytes.start),
+            Kind::Both(_, right) => starts_after_and.insert(program.nodes[right].bytes.start),
+            _ => continue,
+        };
+    }
+
+    let mut requires = Vec::new();
+    for call in &calls {
+        let name = &program.nodes[call.function];
+        let is_protected =
+            call.is_passed_to_pcall || protected_functions.contains(&name.context.result);
+        requires.push(Require {
+            module: constants
+                .get(call.module)
+                .map(|module| module.replace('/', ".")),
+            line: name.line,
+            // `a or require "b"` can go on without the module, too.
+            optional: is_protected || starts_after_or.contains(&name.bytes.start),
+            is_protected,
+            conditional: name.context.is_in_if || starts_after_and.contains(&name.bytes.start),
+            deferred: name.context.is_in_function,
+        });
+    }
+    mark_tried_modules(program, &calls, &mut requires);
+    requires
+}
+
+fn read_call(program: &Program<'_>, kind: &Kind<'_>) -> Option<RequireCall> {
+    let Kind::Call {
+        function: callee,
+        arguments,
+    } = kind
+    else {
+        return None;
+    };
+    let (function, module) = match (program.last_name(*callee)?, &arguments[..]) {
+        ("require", &[module, ..]) => (*callee, module),
+        ("pcall", &[function, module, ..]) => (function, module),
+        ("xpcall", &[function, _handler, module, ..]) => (function, module),
+        _ => return None,
+    };
+    // `x.require` is not the global function.
+    (program.variable_name(function)? == "require").then_some(RequireCall {
+        function,
+        module,
+        is_passed_to_pcall: function != *callee,
+    })
+}
+
+/// Finds the functions that run only in a protected call, and returns their [`Kind::Result`]s.
+fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
+    let mut functions = Vec::new();
+    let mut protected_variables = BTreeSet::new();
+    let mut called_variables = BTreeSet::new();
+    for node in &program.nodes {
+        let Kind::Call {
+            function,
+            arguments,
+        } = &node.kind
+        else {
+            continue;
+        };
+        match (program.last_name(*function), &arguments[..]) {
+            (Some("pcall" | "xpcall"), &[protected, ..]) => {
+                functions.push(protected);
+                protected_variables.extend(program.variable(protected));
+            }
+            _ => called_variables.extend(program.variable(*function)),
+        }
+    }
+
+    // `local function try() … end pcall(try)`
+    let only_protected = &protected_variables - &called_variables;
+    for node in &program.nodes {
+        if let Kind::Assignment { target, value, .. } = node.kind
+            && let Some(variable) = program.variable(target)
+            && only_protected.contains(&variable)
+        {
+            functions.push(value);
+        }
+    }
+
+    functions
+        .into_iter()
+        .filter_map(|function| match program.kind(function) {
+            Kind::Function { result, .. } => Some(*result),
+            _ => None,
+        })
+        .collect()
+}
+
+/// Makes a plain `require` optional if the file tries its module first.
+fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &mut [Require]) {
+    // Both hold indexes into `requires`.
+    let mut first_tries = BTreeMap::new();
+    let mut first_computed_try = None;
+    for (index, require) in requires.iter().enumerate() {
+        if require.is_protected {
+            match &require.module {
+                Some(module) => first_tries.entry(module.clone()).or_insert(index),
+                None => first_computed_try.get_or_insert(index),
+            };
+        }
+    }
+    // A helper or a loop tries a computed name, which may be any other string of the file.
+    if let Some(index) = first_computed_try {
+        let arguments = BTreeSet::from_iter(calls.iter().map(|call| call.module));
+        let others = (0..program.nodes.len()).filter(|node| !arguments.contains(node));
+        for text in others.filter_map(|node| program.text(node)) {
+            first_tries.entry(text.to_owned()).or_insert(index);
+        }
+    }
+
+    for (index, require) in requires.iter_mut().enumerate() {
+        if let Some(module) = &require.module
+            && let Some(first_try) = first_tries.get(module)
+        {
+            // A function may run after a try that is further down in the file.
+            require.optional |= *first_try < index || require.deferred;
+        }
+    }
+}

@@ -1,7 +1,8 @@
 //! `kctl cluster backup | inspect | restore`: downloads a backup, verifies one, and creates a
 //! member's data directory from one. Only `backup` needs a running control plane.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use kctl_control_plane::backup::restore::{self, RestoreOptions};
@@ -18,6 +19,7 @@ use crate::cli::RestoreArgs;
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::file::Target;
 use crate::output::Printer;
 
 /// A backup in `-o json`: `{"file","bytes","manifest":{…}}`.
@@ -45,7 +47,12 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
         .into());
     }
 
-    let mut temporary = file::create_temp_beside(path, 0o600).map_err(|e| write_error(path, e))?;
+    let target = Target::of(path).map_err(|e| write_error(path, e))?;
+    let temporary = match &target {
+        Target::File(file) => file::create_temp_beside(file, 0o600),
+        Target::Stream => tempfile::NamedTempFile::new(),
+    };
+    let mut temporary = temporary.map_err(|e| write_error(path, e))?;
     let mut stream = ctx
         .client
         .unary(ClusterApi::backup, BackupRequest {})
@@ -61,8 +68,16 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     }
 
     let backup = read::inspect(temporary.path())?;
-    file::commit(temporary, path).map_err(|e| write_error(path, e))?;
+    let written = match &target {
+        Target::File(file) => file::commit(temporary, file),
+        Target::Stream => copy_to_stream(temporary.path(), path),
+    };
+    written.map_err(|e| write_error(path, e))?;
     print_backup(&ctx.printer, path, &backup.manifest)
+}
+
+fn copy_to_stream(file: &Path, stream: &Path) -> io::Result<()> {
+    io::copy(&mut File::open(file)?, &mut File::create(stream)?).map(drop)
 }
 
 pub fn inspect(printer: &Printer, path: &Path) -> Outcome {

@@ -44,12 +44,11 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     let files = read_rock_files(&fetched, &mut lock.rocks)?;
 
     let first = &fetched.rocks[0].entry;
-    let file = args
-        .file
-        .unwrap_or_else(|| format!("{}-{}.bundle.tar", first.name, first.version).into());
-    let is_gzip = file.extension().is_some_and(|e| e == "gz" || e == "tgz");
+    let default_name = format!("{}-{}.bundle.tar", first.name, first.version);
+    let extension = args.file.as_ref().and_then(|file| file.extension());
+    let is_gzip = extension.is_some_and(|e| e == "gz" || e == "tgz");
     let bytes = bundle::write(&lock, files, is_gzip)?;
-    file::write(&file, &bytes, "--file")?;
+    let file = file::write_output(args.file, default_name.into(), &bytes)?;
     if let Some(new_lock) = &new_lock {
         new_lock.save()?;
     }

@@ -43,8 +43,7 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     let package = loaded.package;
 
     let (bytes, name) = to_file(&package, args.format)?;
-    let file = args.file.clone().unwrap_or(name);
-    file::write(&file, &bytes, "--file")?;
+    let file = file::write_output(args.file.clone(), name, &bytes)?;
 
     let output = describe(&package, file, bytes.len());
     printer.print_value(&output, &output.file.display().to_string(), || {

@@ -35,8 +35,7 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let (bytes, name) = pack::to_file(&package, PackFormat::Rock)?;
     let install_options = find_install_options(&package, &bytes)?;
 
-    let file = args.file.unwrap_or(name);
-    file::write(&file, &bytes, "--file")?;
+    let file = file::write_output(args.file, name, &bytes)?;
     let signatures = write_signatures(&file, &release.signatures, &package)?;
 
     let output = PullOutput {
@@ -131,6 +130,10 @@ fn write_signatures(
     signatures: &[String],
     package: &Package,
 ) -> Outcome<Vec<PathBuf>> {
+    // There is no place for them beside `/dev/null` or a pipe.
+    if !rock.is_file() {
+        return Ok(Vec::new());
+    }
     let first_path = sign::with_suffix(rock, ".minisig");
     let matching_signatures = signatures
         .iter()
@@ -142,7 +145,7 @@ fn write_signatures(
         } else {
             sign::with_suffix(rock, &format!(".{number}.minisig"))
         };
-        file::write(&file, text.as_bytes(), "--file")?;
+        file::replace(&file, text.as_bytes(), "--file")?;
         files.push(file);
     }
 

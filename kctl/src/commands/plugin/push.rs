@@ -52,11 +52,11 @@ pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
 
     // Files come first, so that a manifest never lists a missing one.
     for (file, bytes) in &rocks {
-        file::write(&directory.join(file.to_string()), bytes, "--to")?;
+        file::replace(&directory.join(file.to_string()), bytes, "--to")?;
     }
     for (name, manifest) in &mut manifests {
         rocks.iter().for_each(|(file, _)| manifest.add(file));
-        file::write(&directory.join(&name), &manifest.write(name)?, "--to")?;
+        file::replace(&directory.join(&name), &manifest.write(name)?, "--to")?;
     }
     print(printer, &rocks, &Server::directory(directory).label)
 }

@@ -21,7 +21,7 @@ impl NewLock {
 
     /// Checks that the lock's directory can be written, before the command changes anything.
     pub fn ensure_writable(&self) -> Outcome {
-        file::create_temporary_beside(&self.path, "--lock").map(drop)
+        file::ensure_writable(&self.path, "--lock")
     }
 
     /// Whether it names rocks that the nodes have themselves.

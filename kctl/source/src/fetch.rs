@@ -29,6 +29,7 @@ use reqwest::Url;
 
 use crate::host::Host;
 use crate::origins::Origins;
+use crate::plugins::FirstSource;
 use crate::rocks::{
     self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers, WantedBy,
 };
@@ -191,8 +192,8 @@ impl FetchedSources {
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
-        let has_plugin = self.put_plugins_first();
-        if !has_plugin && begins_with_named_library {
+        let first_source = self.put_plugins_first();
+        if first_source == FirstSource::NoPlugin && begins_with_named_library {
             self.treat_first_library_as_plugin().await?;
         }
 

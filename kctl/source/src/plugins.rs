@@ -3,14 +3,34 @@
 //! A command line does not say which of its sources are plugins, so kctl tries to pack each one.
 //! A source without a plugin is a *library*, and is packed with the plugin before it:
 //! `plugin-a lib-1 plugin-b lib-2` gives two releases.
+//!
+//! One source may contain several plugins. A *choice* names one of them; a source has choices if
+//! the caller already knows which plugins it wants from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{LoadedPackage, RockContents};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use crate::{FetchedSources, PluginChoice, Source, rocks};
+
+/// What the sources begin with, once they are in order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirstSource {
+    Plugin,
+    NoPlugin,
+}
+
+/// What an attempt to pack a source shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    /// One or more plugins, even if packing needs more options for them.
+    Plugin,
+    Library,
+    /// Packing fails for another reason, and will report that later.
+    Unknown,
+}
 
 impl FetchedSources {
     /// The first source, with all others as its libraries.
@@ -36,38 +56,31 @@ impl FetchedSources {
     /// Joins sources that have executables of the same plugins, such as an archive for
     /// each architecture.
     pub(super) fn join_go_builds(&mut self) {
-        let mut joined: Vec<(BTreeSet<String>, Source)> = Vec::new();
+        let mut joined: Vec<Source> = Vec::new();
+        let mut index_by_plugins: BTreeMap<BTreeSet<String>, usize> = BTreeMap::new();
         for source in std::mem::take(&mut self.sources) {
-            // With choices, the caller has said which plugin each source is.
-            let plugins = if source.choices.is_empty() {
-                source.list_go_plugins()
-            } else {
-                BTreeSet::new()
+            let Some(plugins) = list_joinable_plugins(&source) else {
+                joined.push(source);
+                continue;
             };
-            match joined.iter_mut().find(|(others, _)| *others == plugins) {
-                Some((_, first)) if !plugins.is_empty() => first.other_builds.push(source.path),
-                _ => joined.push((plugins, source)),
+            if let Some(&first_build) = index_by_plugins.get(&plugins) {
+                joined[first_build].other_builds.push(source.path);
+            } else {
+                index_by_plugins.insert(plugins, joined.len());
+                joined.push(source);
             }
         }
-        self.sources = joined.into_iter().map(|(_, source)| source).collect();
+        self.sources = joined;
     }
 
     fn contains_plugin(&self, source: &Source) -> bool {
-        let was_added_as_plugin = source.published.is_some() || !source.choices.is_empty();
-        if was_added_as_plugin {
-            return true;
-        }
-        match self.find_packing_error(source) {
-            None => true,
-            // With these errors, the source has a plugin, and packing will say what it lacks.
-            Some(code) => matches!(
-                code,
-                Code::MULTIPLE_PLUGINS
-                    | Code::NAME_UNKNOWN
-                    | Code::PLUGIN_BUNDLED
-                    | Code::ARCHITECTURE_MISSING
-            ),
-        }
+        source.is_marked_as_plugin()
+            || source.has_choices()
+            || self.inspect(source) == Content::Plugin
+    }
+
+    fn is_library(&self, source: &Source) -> bool {
+        !source.has_choices() && self.inspect(source) == Content::Library
     }
 
     /// Returns the plugins, each with the libraries after it. The first source is always one.
@@ -84,52 +97,56 @@ impl FetchedSources {
 
     /// Scripts for LuaRocks name libraries before their plugin. If the command begins with a
     /// library, this turns `lib-1 plugin-a lib-2 plugin-b` into `plugin-a lib-1 plugin-b lib-2`.
-    /// Returns `false` if no source can be a plugin.
-    pub(super) fn put_plugins_first(&mut self) -> bool {
-        let is_library = |source: &Source| {
-            source.choices.is_empty()
-                && self.find_packing_error(source) == Some(Code::NO_PLUGIN_FOUND)
-        };
-        let Some(first) = self.sources.first() else {
-            return false;
-        };
-        if !is_library(first) {
-            return true;
+    /// Returns [`FirstSource::NoPlugin`], and changes nothing, if all sources are libraries.
+    pub(super) fn put_plugins_first(&mut self) -> FirstSource {
+        match self
+            .sources
+            .iter()
+            .position(|source| !self.is_library(source))
+        {
+            None => return FirstSource::NoPlugin,
+            Some(0) => {}
+            Some(_) => self.move_libraries_behind_plugins(),
         }
+        FirstSource::Plugin
+    }
 
-        let mut plugins_first = Vec::new();
-        let mut libraries = Vec::new();
+    fn move_libraries_behind_plugins(&mut self) {
+        let mut reordered = Vec::new();
+        let mut waiting_libraries = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
             let mut copy = source.clone();
             if index == 0 {
-                // `published` marks a rock as a plugin. This library can have that mark only
-                // because it was the first source.
-                copy.published = None;
+                // Fetching has assumed that the first source is a plugin.
+                copy.unmark_as_plugin();
             }
-            if is_library(source) {
-                libraries.push(copy);
+            if self.is_library(source) {
+                waiting_libraries.push(copy);
             } else {
-                plugins_first.push(copy);
-                plugins_first.append(&mut libraries);
+                reordered.push(copy);
+                reordered.append(&mut waiting_libraries);
             }
         }
-        let has_only_libraries = plugins_first.is_empty();
-        if has_only_libraries {
-            return false;
-        }
-
-        plugins_first.append(&mut libraries);
-        self.sources = plugins_first;
-        true
+        reordered.append(&mut waiting_libraries);
+        self.sources = reordered;
     }
 
-    /// The code that says why the source is not exactly one plugin; `None` if it is one.
-    fn find_packing_error(&self, source: &Source) -> Option<Code> {
+    fn inspect(&self, source: &Source) -> Content {
         let loaded = source.load(&self.options.load);
         if self.is_library_mistaken_for_plugin(source, &loaded) {
-            return Some(Code::NO_PLUGIN_FOUND);
+            return Content::Library;
         }
-        loaded.err().map(|error| error.code)
+        let Err(error) = loaded else {
+            return Content::Plugin;
+        };
+        match error.code {
+            Code::NO_PLUGIN_FOUND => Content::Library,
+            Code::MULTIPLE_PLUGINS
+            | Code::NAME_UNKNOWN
+            | Code::PLUGIN_BUNDLED
+            | Code::ARCHITECTURE_MISSING => Content::Plugin,
+            _ => Content::Unknown,
+        }
     }
 
     /// A library may have a module `handler.lua` or `schema.lua` too, and then looks like a plugin.
@@ -142,7 +159,7 @@ impl FetchedSources {
         if self.options.load.ignore_rockspec {
             return false;
         }
-        let Some(modules) = self.library_modules(source) else {
+        let Some(modules) = self.read_library_modules(source) else {
             return false;
         };
         let plugin_files = match loaded {
@@ -158,7 +175,7 @@ impl FetchedSources {
 
     /// The path and content of each module of a library. `None` if the rock may be a plugin: it has
     /// "kong" in its name, or LuaRocks would install a plugin from it.
-    fn library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
+    fn read_library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
         let info = rocks::describe(path, self.catalog.lua()).ok()?;
         if info.name.contains("kong") {
             return None;
@@ -168,13 +185,21 @@ impl FetchedSources {
     }
 }
 
+/// The plugins in Go of a source. `None` if it has none, or if the caller has chosen its plugins.
+fn list_joinable_plugins(source: &Source) -> Option<BTreeSet<String>> {
+    if source.has_choices() {
+        return None;
+    }
+    Some(source.list_go_plugins()).filter(|plugins| !plugins.is_empty())
+}
+
 /// Chooses each plugin of a source that has several, if the command takes them all.
 fn choose_all_if_wanted(mut source: Source) -> Source {
     let options = &source.options;
     if !options.takes_all_plugins || options.choice.name.is_some() {
         return source;
     }
-    // Packing reports an error.
+    // An error can be ignored here, because packing will meet it again and report it.
     let names = source.list_plugins(&options.load).unwrap_or_default();
     if names.len() > 1 {
         source.choices = names
@@ -188,10 +213,10 @@ fn choose_all_if_wanted(mut source: Source) -> Source {
     source
 }
 
-/// Returns a copy of the source for each of its *choices*, which each name one plugin to pack from
-/// it. A source without choices stays as it is, with the command's own options.
+/// Returns a copy of the source for each of its choices. A source without choices stays as it is,
+/// with the command's own options.
 fn split_by_choice(source: Source) -> Vec<Source> {
-    if source.choices.is_empty() {
+    if !source.has_choices() {
         return vec![source];
     }
     let mut copies = Vec::new();

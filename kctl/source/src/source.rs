@@ -75,6 +75,19 @@ impl Source {
         }
     }
 
+    pub(crate) fn has_choices(&self) -> bool {
+        !self.choices.is_empty()
+    }
+
+    /// Whether it is a rock that was fetched as a plugin, and not as a library.
+    pub(crate) fn is_marked_as_plugin(&self) -> bool {
+        self.published.is_some()
+    }
+
+    pub(crate) fn unmark_as_plugin(&mut self) {
+        self.published = None;
+    }
+
     /// The options for packing the chosen plugin.
     ///
     /// # Errors

@@ -22,6 +22,8 @@
 //! | `secret` | Which values are secret? |
 //! | `exchange` | What does an agent answer when the control plane asks it to compare? |
 //! | `export` | How would a user describe what Kong has? |
+//!
+//! May use: `kctl-shared`.
 
 #![deny(clippy::disallowed_methods)]
 

@@ -15,6 +15,8 @@
 //! and never hold more than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`]
 //! runs rockspecs, and Kong and the linter judge the code. Only [`go`] writes to disk and starts a
 //! process.
+//!
+//! May use: `kctl-shared`.
 
 mod archive;
 mod artifact;

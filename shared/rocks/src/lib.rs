@@ -2,6 +2,8 @@
 //! rock.
 //!
 //! The crate is pure. `kctl-source` talks to the servers.
+//!
+//! May use: `kctl-shared`, `kctl-package`.
 
 #![deny(clippy::disallowed_methods)]
 

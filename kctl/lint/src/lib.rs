@@ -40,7 +40,9 @@ pub use rules::{Policy, default_level, parse_policy};
 pub use show::{format_location, render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;
-pub use values::{Objection, UnknownSchema, ValueVerdict, read_schema, validate_values};
+pub use values::{
+    Objection, SchemaReading, UnknownSchema, ValueVerdict, read_schema, validate_values,
+};
 
 #[cfg(test)]
 mod tests;

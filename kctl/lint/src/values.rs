@@ -12,8 +12,15 @@ use super::{check, go_plugin};
 const CONFIGS_PER_CHILD: usize = 500;
 
 /// What `lua/values.lua` found.
+#[derive(Debug)]
+pub enum SchemaReading {
+    Known(KnownSchema),
+    Unknown(UnknownSchema),
+}
+
+/// A schema that the linter could load.
 #[derive(Debug, Deserialize)]
-pub struct Validation {
+pub struct KnownSchema {
     /// As Kong's Admin API would show it.
     pub schema: Value,
     /// The files of the release that ran.
@@ -54,14 +61,11 @@ pub struct Objection {
     pub message: String,
 }
 
-/// Returns the reason instead if only a Kong can load the schema.
+/// Loads the schema in the isolated child process.
 ///
 /// # Errors
 /// Those of starting a process.
-pub fn read_schema(
-    loaded: &LoadedPackage,
-    kong: &KnownKong,
-) -> std::io::Result<Result<Validation, UnknownSchema>> {
+pub fn read_schema(loaded: &LoadedPackage, kong: &KnownKong) -> std::io::Result<SchemaReading> {
     run(loaded, kong, &[])
 }
 
@@ -77,8 +81,8 @@ pub fn validate_values(
     let mut verdicts = Vec::new();
     for chunk in configs.chunks(CONFIGS_PER_CHILD) {
         match run(loaded, kong, chunk)? {
-            Ok(validation) => verdicts.extend(validation.verdicts),
-            Err(unknown) => {
+            SchemaReading::Known(known) => verdicts.extend(known.verdicts),
+            SchemaReading::Unknown(unknown) => {
                 let objection = Objection {
                     path: "config".to_owned(),
                     message: unknown.reason,
@@ -98,10 +102,16 @@ fn run(
     loaded: &LoadedPackage,
     kong: &KnownKong,
     configs: &[String],
-) -> std::io::Result<Result<Validation, UnknownSchema>> {
+) -> std::io::Result<SchemaReading> {
     let lua = go_plugin::as_lua(loaded);
     let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
     job.configs = configs.to_vec();
-    Ok(run_and_parse(&Job::Validate(job), &files)?
-        .unwrap_or_else(|reason| Err(UnknownSchema::new(reason))))
+    let answer = match run_and_parse(&Job::Validate(job), &files)? {
+        Ok(answer) => answer,
+        Err(failure_of_child) => Err(UnknownSchema::new(failure_of_child)),
+    };
+    Ok(match answer {
+        Ok(known) => SchemaReading::Known(known),
+        Err(unknown) => SchemaReading::Unknown(unknown),
+    })
 }

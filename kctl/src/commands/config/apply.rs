@@ -5,6 +5,11 @@
 //!
 //! If the configurations have problems, printing the report fails the command. Its last line,
 //! `Files::outcome`, tells the user what was changed up to then.
+//!
+//! Only reviewed changes may be applied. A *fingerprint* identifies the state of Kong that was
+//! compared. Installs change that state, so a plan with plugins is a *forecast*: it holds as long as
+//! it *covers* all changes that are due. It cannot foresee the configurations of a *deferred* plugin,
+//! whose schema is known only after the install.
 
 use std::path::Path;
 
@@ -97,9 +102,14 @@ async fn apply_only_configs(
     } else {
         changes.lock.as_ref()
     };
-    lock.map_or(Ok(()), |lock| lock.ensure_writable())?;
+    if let Some(lock) = lock {
+        lock.ensure_writable()?;
+    }
     write_configs(ctx, files, &args.flow, args, fingerprint).await?;
-    lock.map_or(Ok(()), |lock| lock.save())
+    if let Some(lock) = lock {
+        lock.save()?;
+    }
+    Ok(())
 }
 
 async fn write_configs(
@@ -161,15 +171,16 @@ async fn execute(
     }
     ensure_can_finish(&changes, &plan, &args.flow)?;
     confirm(report, &args.flow)?;
-    if args.flow.yes
-        && matches!(
-            args.flow.progress,
-            ProgressStyle::Auto | ProgressStyle::Plain
-        )
-    {
+    // With --yes, no confirmation has shown the plan.
+    let is_progress_for_people = matches!(
+        args.flow.progress,
+        ProgressStyle::Auto | ProgressStyle::Plain
+    );
+    if args.flow.yes && is_progress_for_people {
         eprint!("{}", report.render_briefly());
     }
 
+    // A release that rejects Kong's present values needs the new ones before its install.
     if let Some(first_values) = &plan.first_values {
         write_configs(ctx, first_values, &changes.options.flow, args, None).await?;
     }
@@ -179,7 +190,10 @@ async fn execute(
         install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
         files.outcome = ONLY_INSTALLED;
     }
-    lock.map_or(Ok(()), |lock| lock.save())?;
+    // Without an install, nothing has saved the lock yet.
+    if let Some(lock) = lock {
+        lock.save()?;
+    }
 
     if !has_only_plugins(&files) {
         write_planned_configs(ctx, files, &changes.removals, &plan, args).await?;
@@ -204,12 +218,14 @@ async fn write_planned_configs(
     } else {
         None
     };
-    if args.plan.is_some() && fingerprint.is_none() {
+    let is_as_reviewed = fingerprint.is_some();
+    if args.plan.is_some() && !is_as_reviewed {
         return Err(outdated("the plugins are installed, but their configurations in Kong").into());
     }
     let flow = FlowArgs {
         // Ask again only about changes that the plan did not show.
-        yes: args.flow.yes || (fingerprint.is_some() && plan.deferred.is_empty()),
+        yes: args.flow.yes || (is_as_reviewed && plan.deferred.is_empty()),
+        // The removals must wait for the configurations.
         detach: args.flow.detach && removals.is_empty(),
         ..args.flow.clone()
     };
@@ -220,7 +236,8 @@ async fn write_planned_configs(
 /// Finds what would otherwise stop the command only after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
     choose_request_id(&flow.request_id)?;
-    if plan.is_read_only && (!plan.report.changes.is_empty() || plan.report.after_installs > 0) {
+    let writes_configs = !plan.report.changes.is_empty() || plan.report.after_installs > 0;
+    if plan.is_read_only && writes_configs {
         let group = &changes.options.request.group;
         let message = format!(
             "the nodes of group {group} have no database, and kctl may not write their configuration"

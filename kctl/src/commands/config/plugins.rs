@@ -3,6 +3,9 @@
 //! An entry has a name, and may have a version and a source. A path or a URL is packed every time,
 //! and compared by content. A version of a rock never changes, so an installed one is not fetched
 //! again, unless a lock has to cover it.
+//!
+//! A release's *origin* is the rock that it was packed from. A *lock* (`--lock`) records exact rocks.
+//! Entries whose sources are fetched together form a *batch*.
 
 mod sources;
 
@@ -41,6 +44,20 @@ pub struct PluginChanges {
     pub warnings: Vec<String>,
     pub lock: Option<NewLock>,
     pub options: InstallOptions,
+}
+
+/// Where the release for an entry comes from.
+enum Supply {
+    /// The installed release stays.
+    Installed,
+    /// The cluster has that version from an earlier upload.
+    Stored(Box<Candidate>),
+    /// It has to be fetched and packed.
+    Source {
+        reference: Reference,
+        /// For an entry without a source: the rock that was found by the plugin's name.
+        found_rock: Option<RockOrigin>,
+    },
 }
 
 impl PluginChanges {
@@ -99,11 +116,32 @@ impl PluginChanges {
         let mut batches = Batches::default();
         let mut candidates = Vec::new();
         for entry in deduplicate(&files.plugins)? {
-            candidates.extend(
-                changes
-                    .sort_entry(ctx, entry, &args.rocks, &mut batches)
-                    .await?,
-            );
+            let current = find_installed(&changes.installed, &entry.name).cloned();
+            let name = current.as_ref().map_or(&entry.name, |plugin| &plugin.name);
+            changes.listed.insert(name.clone());
+            match locate_release(ctx, entry, current.as_ref(), &args.rocks).await? {
+                Supply::Installed => {}
+                Supply::Stored(candidate) => candidates.push(*candidate),
+                Supply::Source {
+                    reference,
+                    found_rock,
+                } => {
+                    let package = download_current(ctx, current.as_ref()).await;
+                    changes.keep_permission_to_shadow(package.as_ref());
+                    let batch = batches.assign(
+                        &reference,
+                        package.as_ref(),
+                        args.rocks.clone().options(),
+                    )?;
+                    batch.add(entry, reference, package.as_ref());
+                    // An upgrade must come from the server on which its rock was found.
+                    if current.is_some()
+                        && let Some(origin) = found_rock
+                    {
+                        batch.request.add_origin(origin);
+                    }
+                }
+            }
         }
         let mut changed = Vec::new();
         for batch in batches.all {
@@ -116,7 +154,7 @@ impl PluginChanges {
 
         changes.warn_of_operations();
         if files.lists_plugins || files.request.prune {
-            changes.sort_unlisted(files, args.prune_plugins);
+            changes.decide_on_unlisted(files, args.prune_plugins);
         }
         Ok(changes)
     }
@@ -136,73 +174,13 @@ impl PluginChanges {
         options
     }
 
-    /// Adds the entry to a batch if its source must be read. Returns its release instead if it has
-    /// no source, and the cluster has that version.
-    async fn sort_entry<'a>(
-        &mut self,
-        ctx: &CommandContext,
-        entry: &'a PluginRequirement,
-        rocks: &RocksArgs,
-        batches: &mut Batches<'a>,
-    ) -> Outcome<Option<Candidate>> {
-        let current = find_installed(&self.installed, &entry.name);
-        self.listed
-            .insert(current.map_or(&entry.name, |plugin| &plugin.name).clone());
-        let satisfying =
-            current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
-        let installed_rock = satisfying.and_then(|plugin| plugin.origin.as_ref());
-        let must_lock = rocks.lock.is_some() && installed_rock.is_some();
-        let keeps_rock = satisfying.is_some() && !must_lock;
-
-        let mut found_rock = None;
-        if entry.source.is_none() {
-            if keeps_rock {
-                return Ok(None);
-            }
-            let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
-            if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
-                return Ok(Some(candidate));
-            }
-            found_rock = Some(find_rock(entry, current, &rocks.servers.rocks_servers).await?);
-        }
-
-        let mut reference = build_reference(entry, found_rock.as_ref())?;
-        if let Reference::Rock(rock) = &mut reference {
-            if keeps_rock && installed_rock.is_some_and(|origin| is_rock(rock, origin)) {
-                return Ok(None);
-            }
-            // A new lock records the installed version, not the newest.
-            let is_lock_new = rocks.lock.as_ref().is_some_and(|path| !path.exists());
-            if is_lock_new
-                && let Some(origin) = installed_rock.filter(|origin| is_rock(rock, origin))
-                && let Some(version) = RockVersion::parse(&origin.version)
-            {
-                *rock = Requirement::exactly(&rock.full_name(), version);
-            }
-        }
-
-        // A release that the members have lost must not prevent its upgrade.
-        let package = match current {
-            Some(view) => release::download(&ctx.client, &view.digest, &view.version)
-                .await
-                .ok(),
-            None => None,
-        };
-        if let Some(package) = package
-            .as_ref()
-            .filter(|package| release::has_shadows(package))
+    /// If the installed release replaces modules of Kong, its upgrade may do so too.
+    fn keep_permission_to_shadow(&mut self, installed: Option<&Package>) {
+        if let Some(package) = installed
+            && release::has_shadows(package)
         {
             self.options.allow_shadow.insert(package.plugin.to_string());
         }
-        let batch = batches.assign(&reference, package.as_ref(), rocks.clone().options())?;
-        batch.add(entry, reference, package.as_ref());
-        // The upgrade of an installed plugin must come from the server on which its rock was found.
-        if current.is_some()
-            && let Some(origin) = found_rock
-        {
-            batch.request.add_origin(origin);
-        }
-        Ok(None)
     }
 
     /// Packs the plugins of a batch, and returns those that differ from the installed ones.
@@ -267,7 +245,7 @@ impl PluginChanges {
     }
 
     /// Decides on the installed plugins that the files do not list.
-    fn sort_unlisted(&mut self, files: &mut Files, prunes: bool) {
+    fn decide_on_unlisted(&mut self, files: &mut Files, prunes: bool) {
         let configured: BTreeSet<&String> = files
             .request
             .configs
@@ -278,16 +256,71 @@ impl PluginChanges {
             if self.listed.contains(name) {
                 continue;
             }
-            match (configured.contains(name), prunes) {
-                (false, true) => self.removals.push(name.clone()),
-                (false, false) => files.unlisted.push(name.clone()),
-                (true, _) if files.lists_plugins => self.warnings.push(format!(
-                    "`_kctl.plugins` lacks {name}; it stays, because the files configure it"
-                )),
-                (true, _) => {}
+            if configured.contains(name) {
+                if files.lists_plugins {
+                    self.warnings.push(format!(
+                        "`_kctl.plugins` lacks {name}; it stays, because the files configure it"
+                    ));
+                }
+            } else if prunes {
+                self.removals.push(name.clone());
+            } else {
+                files.unlisted.push(name.clone());
             }
         }
     }
+}
+
+async fn locate_release(
+    ctx: &CommandContext,
+    entry: &PluginRequirement,
+    current: Option<&PluginView>,
+    rocks: &RocksArgs,
+) -> Outcome<Supply> {
+    let with_wanted_version =
+        current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
+    let installed_rock = with_wanted_version.and_then(|plugin| plugin.origin.as_ref());
+    let must_fetch_for_lock = rocks.lock.is_some() && installed_rock.is_some();
+    let may_keep_installed = with_wanted_version.is_some() && !must_fetch_for_lock;
+
+    let mut found_rock = None;
+    if entry.source.is_none() {
+        if may_keep_installed {
+            return Ok(Supply::Installed);
+        }
+        let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
+        if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
+            return Ok(Supply::Stored(Box::new(candidate)));
+        }
+        found_rock = Some(find_rock(entry, current, &rocks.servers.rocks_servers).await?);
+    }
+
+    let mut reference = build_reference(entry, found_rock.as_ref())?;
+    if let Reference::Rock(wanted) = &mut reference
+        && let Some(installed) = installed_rock
+        && is_satisfied_by(wanted, installed)
+    {
+        if may_keep_installed {
+            return Ok(Supply::Installed);
+        }
+        // A new lock records the installed version, not the newest.
+        let is_lock_new = rocks.lock.as_ref().is_some_and(|path| !path.exists());
+        if is_lock_new && let Some(version) = RockVersion::parse(&installed.version) {
+            *wanted = Requirement::exactly(&wanted.full_name(), version);
+        }
+    }
+    Ok(Supply::Source {
+        reference,
+        found_rock,
+    })
+}
+
+/// Ignores errors: a release that the members have lost must not prevent its upgrade.
+async fn download_current(ctx: &CommandContext, current: Option<&PluginView>) -> Option<Package> {
+    let view = current?;
+    release::download(&ctx.client, &view.digest, &view.version)
+        .await
+        .ok()
 }
 
 /// Several files may list a plugin, if they agree.
@@ -327,7 +360,7 @@ async fn download_stored(
     }))
 }
 
-fn is_rock(wanted: &Requirement, origin: &RockOrigin) -> bool {
+fn is_satisfied_by(wanted: &Requirement, origin: &RockOrigin) -> bool {
     wanted.matches_name(&origin.rock)
         && RockVersion::parse(&origin.version).is_some_and(|version| wanted.matches(&version))
 }

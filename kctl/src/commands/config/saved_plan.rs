@@ -107,7 +107,8 @@ impl SavedRelease {
 }
 
 impl SavedPlan {
-    /// Whether `changes` says what was reviewed, rather than `fingerprint`.
+    /// Whether the plan is for a Kong that installs or decK will change first. Kong's `fingerprint`
+    /// is then of no use, and `changes` says what was reviewed.
     pub fn is_forecast(&self) -> bool {
         self.kctl_plan == FORECAST_FORMAT
     }
@@ -125,8 +126,11 @@ impl SavedPlan {
                 .iter()
                 .find(|release| release.plugin == *plugin);
             let is_removal = saved.removals.contains(plugin);
-            let is_done = (release.is_some() || is_removal)
-                && current.as_ref() == release.map(|release| &release.digest);
+            // An earlier, interrupted `apply` of this plan may have done it.
+            let is_done = match release {
+                Some(release) => current.as_ref() == Some(&release.digest),
+                None => is_removal && current.is_none(),
+            };
             if is_done {
                 continue;
             }

@@ -26,7 +26,7 @@ pub struct Assumptions {
 /// How the assumed Kong differs from the real one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Forecast {
-    /// The objects that Kong lacks, such as `route r-7`.
+    /// The objects that Kong lacks until decK creates them, such as `route r-7`.
     pub awaited: Vec<String>,
     pub inherited: Vec<InheritedConfig>,
 }
@@ -77,20 +77,22 @@ impl Assumptions {
         self.schemas.is_empty() && self.objects.is_empty()
     }
 
-    /// With `is_blind`, the snapshot loses the secrets of the changed plugins. The caller supplies
+    /// Changes the snapshot. `secret_fields` has, by plugin, the paths that users have made secret.
+    ///
+    /// With `hides_secrets`, the snapshot loses the secrets of the changed plugins. The user supplies
     /// the schemas, and could otherwise read or guess a secret through an alias or a default.
     pub fn apply_to(
         &self,
         kong: &mut KongSnapshot,
         secret_fields: &BTreeMap<String, BTreeSet<String>>,
-        is_blind: bool,
+        hides_secrets: bool,
     ) -> Forecast {
         let awaited = self.add_missing_objects(&mut kong.objects);
         let mut inherited = Vec::new();
         for (plugin, json) in &self.schemas {
             if let Ok(mut schema) = Schema::parse(json) {
                 schema.secrets = secret_fields.get(plugin).cloned().unwrap_or_default();
-                inherited.extend(replace_schema(kong, plugin, schema, is_blind));
+                inherited.extend(replace_schema(kong, plugin, schema, hides_secrets));
             }
         }
         Forecast { awaited, inherited }
@@ -119,11 +121,13 @@ impl Assumptions {
     }
 }
 
+/// Gives the plugin its `coming` schema, and cuts its configurations in Kong (the *rows*) down to
+/// the fields of that schema.
 fn replace_schema(
     kong: &mut KongSnapshot,
     plugin: &str,
     mut coming: Schema,
-    is_blind: bool,
+    hides_secrets: bool,
 ) -> Vec<InheritedConfig> {
     let Some(running) = kong.schemas.remove(plugin) else {
         // Nothing tells which values of leftover configurations are secret.
@@ -141,13 +145,13 @@ fn replace_schema(
     let index = Index::new(&kong.objects);
     let mut inherited = Vec::new();
     for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
-        let mut chosen = minimize(&running, &read_config(row));
-        if is_blind {
-            chosen = running_secrets.masked_config(chosen).unpack();
+        let mut without_defaults = minimize(&running, &read_config(row));
+        if hides_secrets {
+            without_defaults = running_secrets.masked_config(without_defaults).unpack();
         }
-        let losses = find_losses(&running, &coming, &chosen);
+        let losses = find_losses(&running, &coming, &without_defaults);
         // Kong has stored the defaults of the running release, and keeps them.
-        let mut config = canonicalize(&running, &chosen);
+        let mut config = canonicalize(&running, &without_defaults);
         fit(&coming, &mut config);
         write_config(row, config.clone());
 
@@ -206,7 +210,7 @@ mod tests {
     }
 
     /// Assumes `coming` for a Kong that has one configuration with a secret.
-    fn forecast(coming: Value, is_blind: bool) -> (KongSnapshot, InheritedConfig) {
+    fn forecast(coming: Value, hides_secrets: bool) -> (KongSnapshot, InheritedConfig) {
         let running = schema(json!([
             {"token": {"type": "string", "referenceable": true}},
             {"limit": {"type": "integer", "default": 5}},
@@ -221,7 +225,7 @@ mod tests {
             schemas: [("p".to_owned(), schema(coming))].into(),
             objects: Vec::new(),
         };
-        let mut forecast = assumptions.apply_to(&mut kong, &BTreeMap::new(), is_blind);
+        let mut forecast = assumptions.apply_to(&mut kong, &BTreeMap::new(), hides_secrets);
         (kong, forecast.inherited.remove(0))
     }
 

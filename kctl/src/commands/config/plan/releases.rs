@@ -20,6 +20,16 @@ use crate::fail::Outcome;
 const RAISE_VERSION: &str = "raise VERSION in handler.lua or the version of the rockspec, \
     and the plugin's `version` in `_kctl.plugins` if it has one";
 
+/// When a plan is applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Timing {
+    /// The plan is applied later, after decK, and perhaps by another user.
+    Later,
+    Now,
+}
+
+/// Describes each install, and lets the leader check it in a dry run.
+///
 /// # Errors
 /// What the leader would reject the installs for, such as `VERSION_CONFLICT`.
 pub async fn plan_installs(
@@ -53,13 +63,8 @@ pub async fn plan_installs(
                 return Err(fault.hint(RAISE_VERSION).into());
             }
             Err(fault) => {
-                warnings.push(postpone(fault, timing)?);
-                for install in installs {
-                    let stored = catalogue::find_version(ctx, &install.plugin, &install.to).await;
-                    if stored.is_some_and(|stored| stored.digest != install.digest) {
-                        return Err(version_conflict(install).into());
-                    }
-                }
+                warnings.push(downgrade_to_warning(fault, timing)?);
+                ensure_versions_are_free(ctx, installs).await?;
             }
         }
     }
@@ -71,8 +76,19 @@ pub async fn plan_installs(
     Ok(installs)
 }
 
-/// Turns a rejection into a warning, if it need not apply when the plan is applied.
-fn postpone(fault: Fault, timing: Timing) -> Result<String, Fault> {
+/// The part of the leader's checks that needs no dry run.
+async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) -> Outcome {
+    for install in installs {
+        let stored = catalogue::find_version(ctx, &install.plugin, &install.to).await;
+        if stored.is_some_and(|stored| stored.digest != install.digest) {
+            return Err(version_conflict(install).into());
+        }
+    }
+    Ok(())
+}
+
+/// Turns a rejection into a warning, if another user at a later time may not meet it.
+fn downgrade_to_warning(fault: Fault, timing: Timing) -> Result<String, Fault> {
     if timing == Timing::Now || !matches!(fault.code, Code::ROLE_TOO_LOW | Code::PLUGIN_BUSY) {
         return Err(fault);
     }
@@ -114,12 +130,11 @@ async fn describe_install(
             });
             install.files = files.collect();
             install.fields = diff.fields;
-            install.priority = diff
-                .old
-                .priority
-                .zip(diff.new.priority)
-                .filter(|(old, new)| old != new)
-                .map(Into::into);
+            if let (Some(old), Some(new)) = (diff.old.priority, diff.new.priority)
+                && old != new
+            {
+                install.priority = Some([old, new]);
+            }
         }
         Err(fault) => warnings.push(format!(
             "cannot show how {} changes: {}",
@@ -163,7 +178,7 @@ pub async fn plan_removals(
         {
             Ok(preview) => Some(preview),
             Err(fault) => {
-                warnings.push(postpone(fault, timing)?);
+                warnings.push(downgrade_to_warning(fault, timing)?);
                 None
             }
         };
@@ -204,11 +219,4 @@ pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
         reason: install.reason,
         ..RemoveRequest::default()
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Timing {
-    /// The plan is applied later, after decK, and perhaps by another user.
-    Later,
-    Now,
 }

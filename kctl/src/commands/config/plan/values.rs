@@ -2,12 +2,17 @@
 //!
 //! A release meets two sets of values. It is loaded with those that Kong has now, which it
 //! *inherits*, and gets those of the files afterwards. It must accept both.
+//!
+//! An inherited configuration is *requested* if the files replace or delete it. Its *dropped* values
+//! are those that the release has no fields for. A plugin is *deferred* if only Kong can load its
+//! schema; its values are then checked after the install. The linter imitates some of Kong's rules,
+//! and an objection is *certain* only if no imitation had a part in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{Secrets, contains_mask, is_masked};
-use kctl_lint::{Objection, UnknownSchema, ValueVerdict};
+use kctl_lint::{Objection, SchemaReading, UnknownSchema, ValueVerdict};
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -68,20 +73,22 @@ impl Schemas {
         for (plugin, install) in changes.installs.iter().zip(installs) {
             let loaded = LoadedPackage::from(plugin.package.clone());
             let reading = if lint.no_lint {
-                Err(UnknownSchema::new("--no-lint skips it".to_owned()))
+                SchemaReading::Unknown(UnknownSchema::new("--no-lint skips it".to_owned()))
             } else {
                 kctl_lint::read_schema(&loaded, &kong)?
             };
             let name = install.plugin.clone();
-            let files = match &reading {
-                Ok(read) => &read.files,
-                Err(unknown) => &unknown.files,
+            let schema_files = match &reading {
+                SchemaReading::Known(read) => &read.files,
+                SchemaReading::Unknown(unknown) => &unknown.files,
             };
-            if plugin.package.runtime().is_lua() && changes_none_of(install, files) {
+            let keeps_schema =
+                plugin.package.runtime().is_lua() && changes_none_of(install, schema_files);
+            if keeps_schema {
                 continue;
             }
             match reading {
-                Ok(read) => {
+                SchemaReading::Known(read) => {
                     let schema = NewSchema {
                         loaded,
                         kong: kong.clone(),
@@ -91,7 +98,7 @@ impl Schemas {
                     };
                     schemas.known.insert(name, schema);
                 }
-                Err(UnknownSchema { reason, .. }) => {
+                SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
                     schemas
                         .deferred
                         .insert(name, format!("its schema is unknown: {reason}"));
@@ -129,8 +136,8 @@ impl Schemas {
             .collect()
     }
 
-    /// Also lists the dropped values in `installs`, and permits in `options` those drops that the
-    /// files ask for.
+    /// Checks both sets of values for each install. Also lists the dropped values in `installs`,
+    /// and permits in `options` those drops that the files ask for.
     pub fn validate(
         &self,
         ctx: &CommandContext,
@@ -144,11 +151,10 @@ impl Schemas {
             findings.warnings.push(format!(
                 "the values of {plugin} are checked only after its install, because {why}"
             ));
-            if request.prune
-                && installs
-                    .iter()
-                    .any(|install| install.plugin == *plugin && !install.from.is_empty())
-            {
+            let is_upgrade = installs
+                .iter()
+                .any(|install| install.plugin == *plugin && !install.from.is_empty());
+            if request.prune && is_upgrade {
                 findings.warnings.push(format!(
                     "the configurations of {plugin} that --prune deletes are not listed"
                 ));
@@ -158,6 +164,7 @@ impl Schemas {
             let Some(schema) = self.known.get(&install.plugin) else {
                 continue;
             };
+            // With `values_first`, the requested values are replaced before the release sees them.
             let inherited: Vec<_> = inherited
                 .iter()
                 .filter(|config| config.plugin == install.plugin)
@@ -180,9 +187,8 @@ impl Schemas {
 
 /// Whether the install is an upgrade that leaves these files as they are.
 fn changes_none_of(install: &Install, files: &[String]) -> bool {
-    !files.is_empty()
-        && !install.files.is_empty()
-        && install.files.iter().all(|file| !files.contains(&file.path))
+    let is_change_known = !files.is_empty() && !install.files.is_empty();
+    is_change_known && install.files.iter().all(|file| !files.contains(&file.path))
 }
 
 fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {
@@ -217,12 +223,12 @@ impl NewSchema {
             .iter()
             .zip(&texts)
             .map(|(body, text)| {
-                self.allow_for_secrets(body, by_text.get(text).cloned().unwrap_or_default())
+                self.account_for_secrets(body, by_text.get(text).cloned().unwrap_or_default())
             })
             .collect())
     }
 
-    fn allow_for_secrets(&self, body: &Value, mut verdict: ValueVerdict) -> ValueVerdict {
+    fn account_for_secrets(&self, body: &Value, mut verdict: ValueVerdict) -> ValueVerdict {
         // A mask stands for a value that only Kong has.
         verdict
             .objections
@@ -244,9 +250,13 @@ impl Findings {
             .map(|problem| problem.index)
             .collect();
         for problem in &self.problems {
-            // A faulty entry is matched with nothing in Kong, so what it inherits is unknown.
-            let is_about_kong = problem.index.is_none();
-            if faulty.is_empty() || !(is_about_kong || faulty.contains(&problem.index)) {
+            let is_superseded = match problem.index {
+                Some(_) => faulty.contains(&problem.index),
+                // It is about inherited values. A faulty entry is matched with nothing in Kong, so
+                // it is unknown which of those the files replace.
+                None => !faulty.is_empty(),
+            };
+            if !is_superseded {
                 comparison.problems.push(problem.clone());
             }
         }
@@ -313,35 +323,21 @@ impl Findings {
             .iter()
             .map(|config| build_body(&config.config, &[]))
             .collect();
-        let mut scopes_by_reason: BTreeMap<(String, bool), Vec<&str>> = BTreeMap::new();
+        let mut scopes_by_reason: BTreeMap<Rejection, Vec<&str>> = BTreeMap::new();
         for ((config, body), verdict) in inherited.iter().zip(&bodies).zip(schema.judge(&bodies)?) {
-            let mut add = |reason, is_certain| {
-                scopes_by_reason
-                    .entry((reason, is_certain))
-                    .or_default()
-                    .push(&config.scope)
-            };
-            for Objection { path, message } in &verdict.objections {
-                // Kong may have kept a former release's value, which it does not show now.
-                let may_be_hidden = install.is_downgrade()
-                    && find_value(body, path)
-                        .is_none_or(|value| value.is_null() || value.is_object());
-                add(
-                    format!("{path}: {message}"),
-                    verdict.is_certain && !may_be_hidden,
-                );
-                if verdict.is_certain && config.requested {
-                    self.with_outdated_values.insert(install.plugin.clone());
-                }
+            let is_surely_rejected = verdict.is_certain && !verdict.objections.is_empty();
+            if is_surely_rejected && config.requested {
+                self.with_outdated_values.insert(install.plugin.clone());
             }
-            if !config.requested && !install.is_downgrade() {
-                for field in &config.dropped {
-                    add(format!("{}: unknown field", field.path), true);
-                }
+            for rejection in list_rejections(install, config, body, &verdict) {
+                scopes_by_reason
+                    .entry(rejection)
+                    .or_default()
+                    .push(&config.scope);
             }
         }
 
-        for ((reason, is_certain), scopes) in scopes_by_reason {
+        for (Rejection { reason, is_certain }, scopes) in scopes_by_reason {
             // No field of the JSON lists the scopes, so its message has them all.
             let scopes = if ctx.printer.is_table() {
                 join_names(&scopes)
@@ -366,4 +362,39 @@ impl Findings {
         }
         Ok(())
     }
+}
+
+/// Why a release does not accept an inherited configuration.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rejection {
+    reason: String,
+    is_certain: bool,
+}
+
+fn list_rejections(
+    install: &Install,
+    config: &InheritedConfig,
+    body: &Value,
+    verdict: &ValueVerdict,
+) -> Vec<Rejection> {
+    let mut rejections = Vec::new();
+    for Objection { path, message } in &verdict.objections {
+        // Kong may have kept a former release's value, which it does not show now.
+        let may_lack_value =
+            find_value(body, path).is_none_or(|value| value.is_null() || value.is_object());
+        let may_be_hidden = install.is_downgrade() && may_lack_value;
+        rejections.push(Rejection {
+            reason: format!("{path}: {message}"),
+            is_certain: verdict.is_certain && !may_be_hidden,
+        });
+    }
+
+    let may_drop_values = config.requested || install.is_downgrade();
+    if !may_drop_values {
+        rejections.extend(config.dropped.iter().map(|field| Rejection {
+            reason: format!("{}: unknown field", field.path),
+            is_certain: true,
+        }));
+    }
+    rejections
 }

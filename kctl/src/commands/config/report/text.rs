@@ -78,18 +78,35 @@ impl DiffOutput {
 
     /// For example `1 plugin to install, 2 to create; 5 as in Kong`. It has no text of users.
     pub(super) fn summarize(&self) -> String {
-        let mut counts = Vec::new();
-        for (count, verb) in [
+        let plugins = self.count_plugin_changes().join(", ");
+        let configs = self.count_config_changes().join(", ");
+        let unchanged = format!("{} as in Kong", self.unchanged);
+        let title = if self.is_one_step {
+            "Configurations: "
+        } else {
+            ""
+        };
+        match (plugins.as_str(), configs.as_str()) {
+            ("", "") => format!("{title}no differences; {unchanged}"),
+            ("", _) => format!("{title}{configs}; {unchanged}"),
+            (_, "") => format!("{plugins}. Configurations: {unchanged}"),
+            _ => format!("{plugins}. Configurations: {configs}; {unchanged}"),
+        }
+    }
+
+    fn count_plugin_changes(&self) -> Vec<String> {
+        [
             (self.installs.len(), "install"),
             (self.removals.len(), "remove"),
-        ] {
-            if count > 0 {
-                counts.push(format!("{} to {verb}", plural::count(count, "plugin")));
-            }
-        }
-        let plugins = counts.join(", ");
+        ]
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, verb)| format!("{} to {verb}", plural::count(count, "plugin")))
+        .collect()
+    }
 
-        counts.clear();
+    fn count_config_changes(&self) -> Vec<String> {
+        let mut counts = Vec::new();
         for action in [Action::Create, Action::Update, Action::Delete] {
             let count = self
                 .changes
@@ -100,22 +117,7 @@ impl DiffOutput {
                 counts.push(format!("{count} to {action}"));
             }
         }
-        let configs = if counts.is_empty() {
-            "no differences".to_owned()
-        } else {
-            counts.join(", ")
-        };
-        let unchanged = self.unchanged;
-        match (plugins.is_empty(), counts.is_empty()) {
-            (true, _) if self.is_one_step => {
-                format!("Configurations: {configs}; {unchanged} as in Kong")
-            }
-            (true, _) => format!("{configs}; {unchanged} as in Kong"),
-            (false, true) => format!("{plugins}. Configurations: {unchanged} as in Kong"),
-            (false, false) => {
-                format!("{plugins}. Configurations: {configs}; {unchanged} as in Kong")
-            }
-        }
+        counts
     }
 
     /// What the plan leaves open, or to others.

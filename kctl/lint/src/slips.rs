@@ -69,10 +69,8 @@ pub fn find(
     let mut modules = BTreeMap::new();
     for (header, source) in job.files.iter().zip(files) {
         let file = header.key.as_str();
-        if (is_own(file) || is_used(file))
-            && facts.valid_files.contains(file)
-            && source.len() <= MAX_FILE_BYTES
-        {
+        let can_parse = facts.valid_files.contains(file) && source.len() <= MAX_FILE_BYTES;
+        if can_parse && (is_own(file) || is_used(file)) {
             let result = program.nodes.len();
             match add_file(&mut program, file, source) {
                 Syntax::Understood => {
@@ -106,7 +104,8 @@ pub fn find(
         let is_test = file
             .split(['/', '_', '.'])
             .any(|word| matches!(word, "spec" | "test" | "tests"));
-        if is_own(file) && (is_used(file) || has_computed_require && !is_test) {
+        let may_run_in_kong = is_used(file) || (has_computed_require && !is_test);
+        if is_own(file) && may_run_in_kong {
             findings.extend(globals::check_file(&program, &flow, facts, nodes));
         }
     }
@@ -134,9 +133,9 @@ fn check_phase<'a>(
         .values(value)
         .iter()
         .any(|value| matches!(value, Value::Function(_)));
-    // `_access` is private on purpose.
-    if name == phase || name.starts_with('_') || !is_function || is_method_used(program, flow, name)
-    {
+    let is_private_on_purpose = name.starts_with('_');
+    let looks_misspelt = is_function && name != phase && !is_private_on_purpose;
+    if !looks_misspelt || is_method_used(program, flow, name) {
         return None;
     }
 
@@ -181,6 +180,7 @@ fn check_member<'a>(
     else {
         return None;
     };
+    // One table that may have the member is enough for silence.
     let mut slip = None;
     for &table in flow.values(table) {
         match table {
@@ -190,17 +190,8 @@ fn check_member<'a>(
                 let message = format!("the PDK has no {path}.{name}; did you mean {meant}?");
                 slip = Some((Code::PDK_MISSPELT, message));
             }
-            Value::Config(path) if !ADDED_FIELDS.contains(&name) => {
-                let fields = facts
-                    .fields
-                    .get(path)
-                    .filter(|fields| !fields.contains(name))?;
-                let meant = find_closest(name, fields.iter().map(String::as_str))
-                    .map(str::to_owned)
-                    .or_else(|| find_nested_field(facts, path, name))?;
-                if is_conditional_field(program, facts, name) {
-                    return None;
-                }
+            Value::Config(path) => {
+                let meant = suggest_field(program, facts, path, name)?;
                 let message =
                     format!("the schema has no field {path}.{name}; did you mean {meant}?");
                 slip = Some((Code::FIELD_MISSPELT, message));
@@ -211,6 +202,20 @@ fn check_member<'a>(
         }
     }
     slip.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
+}
+
+/// The field that `name` most likely means in the record at `path`. `None` if `name` may be right,
+/// or resembles no field.
+fn suggest_field(program: &Program<'_>, facts: &Facts, path: &str, name: &str) -> Option<String> {
+    let fields = facts.fields.get(path)?;
+    if fields.contains(name) || ADDED_FIELDS.contains(&name) {
+        return None;
+    }
+    let meant = match find_closest(name, fields.iter().map(String::as_str)) {
+        Some(similar) => similar.to_owned(),
+        None => find_nested_field(facts, path, name)?,
+    };
+    (!is_conditional_field(program, facts, name)).then_some(meant)
 }
 
 /// `redis.host` for `redis_host`, if the record at `path` has that.

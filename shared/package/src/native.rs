@@ -24,7 +24,7 @@ pub fn is_loader(source: &[u8]) -> bool {
 ///
 /// # Errors
 /// Those of [`Package::with_extras`].
-pub fn add_loaders(package: Package) -> Result<Package, Fault> {
+pub fn add_loaders(mut package: Package) -> Result<Package, Fault> {
     let has_lua_module = |module: &str| {
         package
             .installed_files()
@@ -41,20 +41,25 @@ pub fn add_loaders(package: Package) -> Result<Package, Fault> {
         }
     }
 
+    for (path, loader) in loaders {
+        package = add_installed_file(package, path, loader)?;
+    }
+    Ok(package)
+}
+
+/// Adds a file by its path below a Lua root.
+fn add_installed_file(package: Package, path: String, bytes: Vec<u8>) -> Result<Package, Fault> {
     let plugin_dir = full_path(&package.plugin, "");
-    loaders
-        .into_iter()
-        .try_fold(package, |package, (path, loader)| {
-            if let Some(own_path) = path.strip_prefix(&plugin_dir) {
-                return package.with_file(own_path, loader);
-            }
-            let extras = package
-                .extras
-                .iter()
-                .map(|file| (file.entry.path.clone(), file.bytes.clone()));
-            let extras = extras.chain([(path, loader)]).collect();
-            package.with_extras(extras)
-        })
+    if let Some(own_path) = path.strip_prefix(&plugin_dir) {
+        return package.with_file(own_path, bytes);
+    }
+    let mut extras: Vec<_> = package
+        .extras
+        .iter()
+        .map(|file| (file.entry.path.clone(), file.bytes.clone()))
+        .collect();
+    extras.push((path, bytes));
+    package.with_extras(extras)
 }
 
 /// The package with only the files of its sources.

@@ -3,6 +3,10 @@
 //!
 //! The order of statements does not count: a variable has all values that it ever gets. A node is
 //! evaluated again whenever a slot that it has read gets a new value.
+//!
+//! A *slot* holds the values of a node, or of a table's member. For example, Kong's call of `access`
+//! writes `Config("config")` to the slot of the parameter `conf`. The node `conf.redis` has read that
+//! slot, so it is evaluated again, and gets `Config("config.redis")`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +65,7 @@ enum Slot<'a> {
 #[derive(Default)]
 struct Contents<'a> {
     values: Vec<Value<'a>>,
+    /// The nodes to evaluate again when a value is added.
     readers: BTreeSet<NodeId>,
     is_assigned: bool,
 }
@@ -263,6 +268,7 @@ impl<'a> Flow<'a> {
 
     fn read_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
         let mut values = self.read(Slot::Member(table, name));
+        // The table inherits from the `__index` of its metatable.
         values.extend(
             self.follow(Slot::Member(table, METATABLE), |flow, metatable| {
                 flow.follow(Slot::Member(metatable, "__index"), |flow, class| {
@@ -270,6 +276,7 @@ impl<'a> Flow<'a> {
                 })
             }),
         );
+        // What the member is if the plugin does not set it.
         let predefined = match table {
             Value::Table(_) | Value::Function(_) => return values,
             Value::GLOBALS => Some(Value::Library(name)),
@@ -355,6 +362,7 @@ impl<'a> Flow<'a> {
                     self.assign_member(table, name, value);
                 }
             }
+            // These call a function with some of their own arguments.
             ("pcall", [callback, rest @ ..])
             | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
             | ("xpcall", [callback, _, rest @ ..])

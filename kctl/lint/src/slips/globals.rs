@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_package::lua::{Access, Kind, Node, Program};
+use kctl_package::lua::{Access, Kind, Node, NodeId, Program};
 use kctl_shared::codes::Code;
 
 use super::Facts;
@@ -28,6 +28,15 @@ const USUAL_LOCALS: [&str; 8] = [
     "err", "ok", "res", "body", "token", "conf", "config", "self",
 ];
 
+/// How a file uses one global. All but `count` describe the first use.
+struct Usage<'n, 'a> {
+    node: &'n Node<'a>,
+    /// The last local variable that is visible there.
+    scope: Option<NodeId>,
+    access: Access,
+    count: usize,
+}
+
 /// Reports each undefined global among the nodes of one file, at its first read.
 pub fn check_file<'a>(
     program: &Program<'a>,
@@ -36,7 +45,7 @@ pub fn check_file<'a>(
     nodes: &[Node<'a>],
 ) -> Vec<RawFinding> {
     let mut locals = Vec::new();
-    let mut reads: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    let mut usages = BTreeMap::new();
     for node in nodes {
         match node.kind {
             Kind::Local { name, .. } => locals.push(name),
@@ -45,21 +54,34 @@ pub fn check_file<'a>(
                 scope,
                 access,
                 ..
-            } => reads.entry(name).or_default().push((node, scope, access)),
+            } => {
+                let first = Usage {
+                    node,
+                    scope,
+                    access,
+                    count: 0,
+                };
+                usages.entry(name).or_insert(first).count += 1;
+            }
             _ if changes_environment(program, flow, node) => return Vec::new(),
             _ => {}
         }
     }
 
     let mut findings = Vec::new();
-    for (name, reads) in reads {
+    for (name, usage) in usages {
         if facts.globals.contains(name)
             || MAY_BE_NIL.contains(&name)
             || flow.is_assigned(Value::GLOBALS, name)
         {
             continue;
         }
-        let (node, scope, access) = reads[0];
+        let Usage {
+            node,
+            scope,
+            access,
+            count,
+        } = usage;
         let is_usual_local = USUAL_LOCALS.contains(&name);
         let visible = program.list_locals(scope).map(|(_, name)| name);
         let hint = match find_closest(
@@ -67,6 +89,7 @@ pub fn check_file<'a>(
             visible.chain(facts.globals.iter().map(String::as_str)),
         ) {
             Some(meant) => format!("; did you mean {meant}?"),
+            // `type(x)` and `x = x or 1` expect that the global may be missing.
             None if access == Access::Probe && !is_usual_local => continue,
             // A switch for tests, such as `_UNIT_TEST`.
             None if access == Access::Test && name.starts_with('_') => continue,
@@ -74,7 +97,7 @@ pub fn check_file<'a>(
                 "; the local of that name is not in scope here".to_owned()
             }
             // `if tracer then tracer.start() end` expects that the global may be missing.
-            None if access == Access::Test && reads.len() > 1 && !is_usual_local => continue,
+            None if access == Access::Test && count > 1 && !is_usual_local => continue,
             None => String::new(),
         };
         let message = format!("{name} is not defined{hint}");
@@ -100,6 +123,7 @@ fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &Node<'_>) 
     };
     match (flow.values(*function), &arguments[..]) {
         ([Value::Library("module" | "setfenv")], _) => true,
+        // Penlight's main module defines globals.
         ([Value::Library("require")], &[name]) => program.text(name) == Some("pl"),
         _ => false,
     }

@@ -41,7 +41,7 @@ pub(super) struct DataFiles {
 }
 
 impl DataFiles {
-    /// Sorts the `others` files of a source.
+    /// Chooses among `others`: the files of a source that are neither executables nor kctl's own.
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE` or `LINK_NOT_ALLOWED` for a declared file.
@@ -51,63 +51,42 @@ impl DataFiles {
         executable_dir: &Path,
         options: &ServerOptions,
     ) -> Result<Self, Fault> {
-        let is_in_args = |file: &str| {
-            let mut values = options
-                .args()
-                .iter()
-                .filter_map(|arg| arg.rsplit('=').next());
-            values.any(|value| covers(value, file) || covers(file, value.trim_start_matches("./")))
-        };
-        // Any plain word occurs somewhere in an executable, and so do the names of its sources.
-        let is_in_code = |text: &str| {
-            text.contains(['.', '/'])
-                && !has_ending(text, &SOURCE_ENDINGS)
-                && memmem::find(executable, text.as_bytes()).is_some()
-        };
-
-        // The program may have run in any directory above it. A nearer file replaces a farther one.
-        let mut files = Vec::from_iter(others.iter().filter_map(|(source_path, file)| {
-            let (distance, relative) =
-                executable_dir
-                    .ancestors()
-                    .enumerate()
-                    .find_map(|(distance, dir)| {
-                        Some((
-                            distance,
-                            Path::new(source_path).strip_prefix(dir).ok()?.to_str()?,
-                        ))
-                    })?;
-            Some((distance, relative, source_path, file))
-        }));
-        files.sort_by_key(|(distance, ..)| Reverse(*distance));
-
         let mut data = Self::default();
-        for (distance, relative, source_path, file) in files {
+        for candidate in list_farthest_first(others, executable_dir) {
+            let Candidate {
+                source_path,
+                relative,
+                file,
+                ..
+            } = candidate;
             let is_declared = options.files.iter().any(|entry| covers(entry, relative));
-            let is_build_file = is_build_file(relative);
-            let is_named = is_declared
-                || is_in_args(relative)
-                || is_in_code(relative)
-                || (distance == 0 && !is_build_file && is_in_code(path::file_name(relative)));
-            match is_named.then(|| file.read(source_path)) {
-                Some(Ok(bytes)) => {
-                    data.packed.insert(relative.to_owned(), bytes);
+            let is_wanted =
+                is_declared || candidate.is_in_args(options) || candidate.is_in_code(executable);
+            if is_wanted {
+                match file.read(source_path) {
+                    Ok(bytes) => {
+                        data.packed.insert(relative.to_owned(), bytes);
+                    }
+                    Err(fault) if is_declared => return Err(fault),
+                    Err(_) => {
+                        data.left_out.insert(source_path.to_owned());
+                    }
                 }
-                Some(Err(fault)) if is_declared => return Err(fault),
-                None if is_build_file => {}
-                None if matches!(file, OtherFile::Excluded) && relative != SERVER_FILE => {}
-                _ => {
-                    data.left_out.insert(source_path.clone());
-                }
+            } else if candidate.may_be_missed() {
+                data.left_out.insert(source_path.to_owned());
             }
         }
+        data.ensure_declared_files_exist(options)?;
+        Ok(data)
+    }
 
+    fn ensure_declared_files_exist(&self, options: &ServerOptions) -> Result<(), Fault> {
         match options
             .files
             .iter()
-            .find(|entry| !data.packed.keys().any(|file| covers(entry, file)))
+            .find(|entry| !self.packed.keys().any(|file| covers(entry, file)))
         {
-            None => Ok(data),
+            None => Ok(()),
             Some(entry) => {
                 let message = format!(
                     "{SERVER_FILE} lists {}, which does not exist",
@@ -118,6 +97,76 @@ impl DataFiles {
             }
         }
     }
+}
+
+/// A file that the program may read. It may have run in any directory above its executable.
+struct Candidate<'a> {
+    source_path: &'a str,
+    /// Its path from the nearest directory that also contains the executable.
+    relative: &'a str,
+    /// How far that directory is above the executable's own.
+    levels_up: usize,
+    file: &'a OtherFile,
+}
+
+/// In this order, a nearer file replaces a farther one with the same relative path.
+fn list_farthest_first<'a>(
+    files: &'a BTreeMap<String, OtherFile>,
+    executable_dir: &Path,
+) -> Vec<Candidate<'a>> {
+    let mut candidates = Vec::new();
+    for (source_path, file) in files {
+        for (levels_up, dir) in executable_dir.ancestors().enumerate() {
+            if let Ok(relative) = Path::new(source_path).strip_prefix(dir)
+                && let Some(relative) = relative.to_str()
+            {
+                candidates.push(Candidate {
+                    source_path,
+                    relative,
+                    levels_up,
+                    file,
+                });
+                break;
+            }
+        }
+    }
+    candidates.sort_by_key(|candidate| Reverse(candidate.levels_up));
+    candidates
+}
+
+impl Candidate<'_> {
+    fn is_in_args(&self, options: &ServerOptions) -> bool {
+        let mut values = options
+            .args()
+            .iter()
+            .filter_map(|arg| arg.rsplit('=').next());
+        // An excluded candidate may itself be a folder around the argument.
+        values.any(|value| {
+            covers(value, self.relative) || covers(self.relative, value.trim_start_matches("./"))
+        })
+    }
+
+    fn is_in_code(&self, executable: &[u8]) -> bool {
+        let is_name_enough = self.levels_up == 0 && !is_build_file(self.relative);
+        mentions(executable, self.relative)
+            || (is_name_enough && mentions(executable, path::file_name(self.relative)))
+    }
+
+    /// Whether the user should hear that it is left out.
+    fn may_be_missed(&self) -> bool {
+        match self.file {
+            OtherFile::Excluded => self.relative == SERVER_FILE,
+            _ => !is_build_file(self.relative),
+        }
+    }
+}
+
+/// Any plain word occurs somewhere in an executable, and so do the names of its sources. Neither
+/// counts.
+fn mentions(executable: &[u8], file: &str) -> bool {
+    file.contains(['.', '/'])
+        && !has_ending(file, &SOURCE_ENDINGS)
+        && memmem::find(executable, file.as_bytes()).is_some()
 }
 
 /// Whether `entry` names the file, or a folder around it.

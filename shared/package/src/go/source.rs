@@ -1,4 +1,7 @@
 //! Reads the executables, directories and archives from which a plugin in Go is packed.
+//!
+//! A file is *relevant* if it is compiled or one of kctl's own, such as kctl.toml. Those are read at
+//! once. The *others* are only listed, and [`super::data`] chooses among them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,7 +18,7 @@ use crate::error::{file_too_large, quote_name, read_error};
 use crate::format::HEAD_LEN;
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
 use crate::path;
-use crate::path::{KCTL_FILES, is_kctl_file};
+use crate::path::is_kctl_file;
 use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release};
 
 /// The name of a command-line flag that every executable of go-pdk contains. Programs in a

@@ -59,44 +59,70 @@ fn fold_line(line: &str, width: usize) -> String {
     folded + &line[start..]
 }
 
-/// Chooses the end of a line that has room for `fitting`. Only an argument of a command may exceed
-/// that, because it would not work in two pieces.
+/// Chooses the end of a line that has room for the bytes `fitting`. Only an argument of a command
+/// may exceed that, because it would not work in two pieces.
 fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> Option<Break> {
     let command_at = |at: usize| commands.iter().find(|command| command.contains(&at));
-    let word_ends = (fitting.start + 1..line.len())
-        .filter(|&at| line.as_bytes()[at] == b' ' && line.as_bytes()[at - 1] != b' ');
-
-    let in_sentence = word_ends
-        .clone()
+    let best_in_sentence = list_word_ends(line, fitting.start)
         .take_while(|&at| at <= fitting.end)
-        .filter(|&at| command_at(at).is_none())
-        // A line for kong.conf stays together.
-        .filter(|&at| !line[..at].ends_with(" =") && !line[at..].starts_with(" = "));
-    // A break between clauses keeps a phrase together for those who search a log.
-    let best = in_sentence.max_by_key(|&at| {
-        let is_late = at - fitting.start > fitting.len() / 3;
-        let ends_clause = line[..at].ends_with([';', '.']) || line[at..].starts_with("  ");
-        (
-            is_late && ends_clause,
-            is_late && line[..at].ends_with([':', ',']),
-            at,
-        )
-    });
-    if let Some(at) = best {
+        .filter(|&at| command_at(at).is_none() && !is_inside_setting(line, at))
+        .max_by_key(|&at| (rate_pause(line, &fitting, at), at));
+    if let Some(at) = best_in_sentence {
         return Some(Break::Sentence(at));
     }
-    let Some(command) = command_at(fitting.end) else {
-        return Some(cut_word(line, fitting));
-    };
+    match command_at(fitting.end) {
+        Some(command) => break_command(line, fitting, command),
+        None => Some(cut_word(line, fitting)),
+    }
+}
 
-    let mut outside_quotes = word_ends.filter(|&at| {
+/// The offset of the first space after each word, from `start` on.
+fn list_word_ends(line: &str, start: usize) -> impl Iterator<Item = usize> + Clone {
+    let bytes = line.as_bytes();
+    (start + 1..bytes.len()).filter(move |&at| bytes[at] == b' ' && bytes[at - 1] != b' ')
+}
+
+/// Whether the space is next to the `=` of a line for kong.conf.
+fn is_inside_setting(line: &str, at: usize) -> bool {
+    line[..at].ends_with(" =") || line[at..].starts_with(" = ")
+}
+
+/// What ends at a space, from the worst place for a break to the best. A break between clauses
+/// keeps a phrase together for those who search a log.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Pause {
+    Word,
+    Phrase,
+    Clause,
+    /// A phrase before the gap between two columns.
+    Label,
+}
+
+fn rate_pause(line: &str, fitting: &Range<usize>, at: usize) -> Pause {
+    let leaves_short_line = at - fitting.start <= fitting.len() / 3;
+    if leaves_short_line {
+        return Pause::Word;
+    }
+    let ends_column = line[at..].starts_with("  ");
+    match line[..at].chars().next_back() {
+        Some(':' | ',') if ends_column => Pause::Label,
+        Some(':' | ',') => Pause::Phrase,
+        Some(';' | '.') => Pause::Clause,
+        _ if ends_column => Pause::Clause,
+        _ => Pause::Word,
+    }
+}
+
+/// Breaks after the last argument that fits, or else after the first one.
+fn break_command(line: &str, fitting: Range<usize>, command: &Range<usize>) -> Option<Break> {
+    let mut outside_quotes = list_word_ends(line, fitting.start).filter(|&at| {
         at >= command.end || !line.get(command.start..at).is_some_and(has_open_quote)
     });
-    let at = outside_quotes
+    let last_fitting = outside_quotes
         .clone()
         .take_while(|at| at + BACKSLASH.len() <= fitting.end)
-        .last()
-        .or_else(|| outside_quotes.next())?;
+        .last();
+    let at = last_fitting.or_else(|| outside_quotes.next())?;
     Some(if at < command.end {
         Break::Command(at)
     } else {

@@ -1,5 +1,8 @@
 //! Turns the progress of many operations into lines that they share. A step gets its line once all
 //! operations have ended it.
+//!
+//! Each operation changes one plugin. A *wait* says why an operation does not go on. An *ordinary*
+//! wait is part of every rollout; any other is an *obstacle*. *Findings* are those of a rehearsal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +19,10 @@ use super::{WaitThrottle, describe_wait, is_done, is_ordinary};
 use crate::output::{group_by_key, is_many, merge_facts};
 
 pub(super) struct BatchLines {
-    total: usize,
+    operation_count: usize,
     by_plugin: BTreeMap<String, Followed>,
     /// For each obstacle, the first plugins that have met it.
-    blocked: BTreeMap<String, BTreeSet<String>>,
+    named_by_obstacle: BTreeMap<String, BTreeSet<String>>,
     /// How many steps were printed. A wait is printed anew after each.
     stage: usize,
     waits: WaitThrottle,
@@ -33,11 +36,11 @@ struct Followed {
 }
 
 impl BatchLines {
-    pub fn new(total: usize, timeout: Option<Duration>) -> Self {
+    pub fn new(operation_count: usize, timeout: Option<Duration>) -> Self {
         Self {
-            total,
+            operation_count,
             by_plugin: BTreeMap::new(),
-            blocked: BTreeMap::new(),
+            named_by_obstacle: BTreeMap::new(),
             stage: 0,
             waits: WaitThrottle::without_bars(timeout),
         }
@@ -70,14 +73,14 @@ impl BatchLines {
                 }
             }
         }
-        merge_facts(findings, self.total)
+        merge_facts(findings, self.operation_count)
             .iter()
             .map(|finding| format!("{:14} {finding}", "rehearsal"))
             .collect()
     }
 
     fn take_ended_steps(&mut self) -> Vec<String> {
-        if self.by_plugin.len() < self.total {
+        if self.by_plugin.len() < self.operation_count {
             return Vec::new();
         }
         let open_titles: BTreeSet<_> = self
@@ -93,10 +96,8 @@ impl BatchLines {
         for (plugin, followed) in &mut self.by_plugin {
             for (index, step) in followed.view.steps.iter().enumerate() {
                 let title = step_title(step);
-                if step.finished_at.is_some()
-                    && !open_titles.contains(&title)
-                    && followed.printed_steps.insert(index)
-                {
+                let has_ended_for_all = step.finished_at.is_some() && !open_titles.contains(&title);
+                if has_ended_for_all && followed.printed_steps.insert(index) {
                     ended.push((title, (describe_shared_result(step), plugin.clone())));
                 }
             }
@@ -104,7 +105,7 @@ impl BatchLines {
 
         let mut lines = Vec::new();
         for (title, results) in group_by_key(ended) {
-            for result in merge_facts(results, self.total) {
+            for result in merge_facts(results, self.operation_count) {
                 lines.push(format!("{title:14} {result}"));
             }
             self.stage += 1;
@@ -129,17 +130,18 @@ impl BatchLines {
                 continue;
             }
 
-            let named = self.blocked.entry(reason.clone()).or_default();
-            if !is_many(named.len() + 1) {
+            let named = self.named_by_obstacle.entry(reason.clone()).or_default();
+            let has_room_for_name = !is_many(named.len() + 1);
+            if has_room_for_name {
                 named.insert(plugin.to_owned());
             }
             if named.contains(plugin) {
-                let news = Vec::from_iter(
+                let unprinted = Vec::from_iter(
                     waits
                         .into_iter()
                         .filter(|wait| self.waits.should_print_update(&stage, wait)),
                 );
-                if let Some((first, others)) = news.split_first() {
+                if let Some((first, others)) = unprinted.split_first() {
                     lines.push(format!("{plugin}  {}", describe_wait(first, others.len())));
                 }
             } else if self.waits.should_print(&stage, &code, "other plugins") {
@@ -158,6 +160,7 @@ fn describe_shared_result(step: &StepView) -> String {
     if step.name == StepKind::Detach && step.phase == StepPhase::Done {
         result.insert_str(0, "per plugin, ");
     }
+    // Leave out the check of traffic, so that equal results can share a line.
     let traffic = format!("{SEPARATOR}{}", step.checked);
     result.strip_suffix(&traffic).unwrap_or(&result).to_owned()
 }

@@ -48,6 +48,7 @@ pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome
     }
 }
 
+/// Whether it rolled back only because another operation of the same command failed.
 fn has_followed_batch(view: &OperationView) -> bool {
     view.error
         .as_ref()
@@ -58,20 +59,23 @@ fn has_followed_batch(view: &OperationView) -> bool {
 fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
     let errors = list_errors(view);
     let known: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
-    !others.is_empty()
-        && view.error.is_some()
-        && evidence::describe_rollback(view).is_some()
-        && errors.iter().all(|error| {
-            known.iter().any(|other| {
-                other.message == error.message || other.without_release == error.without_release
-            })
-        })
+    let is_rolled_back = view.error.is_some() && evidence::describe_rollback(view).is_some();
+    let has_only_known_errors = errors
+        .iter()
+        .all(|error| known.iter().any(|other| error.is_same_as(other)));
+    !others.is_empty() && is_rolled_back && has_only_known_errors
 }
 
 struct ErrorText<'a> {
     message: &'a str,
     /// The plugins of a batch share their traffic, so each reports the same harm under its own name.
     without_release: String,
+}
+
+impl ErrorText<'_> {
+    fn is_same_as(&self, other: &Self) -> bool {
+        self.message == other.message || self.without_release == other.without_release
+    }
 }
 
 fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {

@@ -3,6 +3,10 @@
 //! The leading words may be plurals or synonyms, stand in any order, and lack the noun. The
 //! arguments then decide between the commands that match. kctl runs a guess only if it is the only
 //! one and changes nothing. Misspelt words are left to clap.
+//!
+//! A command's *path* is its noun and verb, such as `plugin list`. A *reading* is the line with a
+//! path in place of its leading words. It is *fitting* if that command takes the line's arguments,
+//! perhaps after a [`repair`].
 
 use clap::Command;
 use clap::error::ErrorKind;
@@ -41,7 +45,8 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     let mistake = format!("kctl has no command `{}`", typed.escape_debug());
     let options = line.rest.iter().filter(|arg| arg.starts_with('-'));
     let mut clues = line.words.iter().take(2).chain(options);
-    // `search repo` has a translation, although `repo` has none.
+    // A word for something that kctl lacks, such as `repo`, gets advice. But not if two words
+    // together name a command, as `search repo` does.
     if let Some(advice) = clues.find_map(|word| find_alternative(word))
         && list_readings(root, line, 2).is_empty()
     {
@@ -55,16 +60,19 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     {
         return Some(Guess::Run(only.clone()));
     }
-    advise(root, &mistake, &fitting).or_else(|| {
-        let mut words = readings.first()?.words.clone();
-        // `list` may only be implied by the noun, whose help has all verbs.
-        words.pop_if(|verb| verb == "list");
-        let help = Line {
-            words,
-            rest: vec!["-h".to_owned()],
-        };
-        advise(root, &mistake, &[(Fit::Repaired, help)])
-    })
+    if !fitting.is_empty() {
+        return advise(root, &mistake, &fitting);
+    }
+
+    // No reading takes the arguments, so suggest the help of the likeliest one.
+    let mut words = readings.first()?.words.clone();
+    // `list` may only be implied by the noun, whose help has all verbs.
+    words.pop_if(|verb| verb == "list");
+    let help = Line {
+        words,
+        rest: vec!["-h".to_owned()],
+    };
+    advise(root, &mistake, &[(Fit::Repaired, help)])
 }
 
 /// For a line whose command, `known`, does not take the argument `rejected`.
@@ -115,25 +123,27 @@ fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> 
             .get_subcommands()
             .filter(|child| !child.is_subcommand_required_set() && !child.is_hide_set())
             .map(path_of)
-            .filter_map(|path| Some((measure_path(typed, &path)?, path)))
+            .filter_map(|path| Some((measure_distance_to_path(typed, &path)?, path)))
             .collect();
         children.sort();
         paths.extend(children.into_iter().map(|(_, path)| path));
     }
     // A command without a noun covers its namesakes, as `apply` does `config apply`.
-    let short: Vec<_> = paths
+    let top_level_verbs: Vec<_> = paths
         .iter()
         .filter(|path| path.len() == 1)
         .flatten()
         .copied()
         .collect();
-    paths.retain(|path| !matches!(path.as_slice(), [_, verb] if short.contains(verb)));
+    paths.retain(|path| !matches!(path.as_slice(), [_, verb] if top_level_verbs.contains(verb)));
     paths
 }
 
+/// How far-fetched it is that `typed` means `path`; 0 for the same words.
+///
 /// `None` unless each typed word means another word of `path`, and one of them its verb. A noun
 /// alone, as in `plugins`, means `list`.
-fn measure_path(typed: &[String], path: &[&str]) -> Option<usize> {
+fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
     let mut unused = path.to_vec();
     let mut total = 0;
     for word in typed {
@@ -144,10 +154,15 @@ fn measure_path(typed: &[String], path: &[&str]) -> Option<usize> {
         unused.remove(at);
         total += distance;
     }
-    match unused.last() {
-        verb if verb != path.last() => Some(total),
-        Some(&"list") => Some(usize::MAX),
-        _ => None,
+    let verb = path.last();
+    let is_verb_typed = unused.last() != verb;
+    if is_verb_typed {
+        Some(total)
+    } else if verb == Some(&"list") {
+        // Any typed verb is a better match.
+        Some(usize::MAX)
+    } else {
+        None
     }
 }
 

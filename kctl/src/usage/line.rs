@@ -26,8 +26,11 @@ impl Line {
             } else if arg.starts_with('-') {
                 let count = count_following_values(root, &arg);
                 line.rest.push(arg);
-                line.rest
-                    .extend(args.by_ref().take(count.unwrap_or(usize::MAX)));
+                match count {
+                    Some(count) => line.rest.extend(args.by_ref().take(count)),
+                    // After an option of the command itself, no word names a command.
+                    None => line.rest.extend(args.by_ref()),
+                }
             } else {
                 line.words.push(arg);
             }
@@ -92,28 +95,39 @@ pub fn strip_option<'a>(option: &Arg, text: &'a str) -> Option<&'a str> {
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "kctl {}", self.words.join(" "))?;
-        let mut is_token = false;
+        let mut previous = "";
         for arg in &self.rest {
-            match arg.split_once('=') {
-                Some((name, value))
-                    if name.starts_with("--")
-                        && !name.ends_with("-token")
-                        && is_plain(name)
-                        && is_plain(value)
-                        && !is_token =>
-                {
-                    write!(f, " {arg}")?
-                }
-                Some((name, _)) if is_plain(name) && !is_token => write!(f, " {name}=…")?,
-                None if is_plain(arg) && !is_token => write!(f, " {arg}")?,
-                _ => f.write_str(" …")?,
+            if is_token_option(previous) {
+                f.write_str(" …")?;
+            } else {
+                write!(f, " {}", hide_secret(arg))?;
             }
-            is_token = arg.starts_with("--") && arg.ends_with("-token");
+            previous = arg;
         }
         Ok(())
     }
 }
 
+fn hide_secret(arg: &str) -> String {
+    match arg.split_once('=') {
+        None if is_plain(arg) => arg.to_owned(),
+        Some((name, value)) if is_plain(name) => {
+            let is_harmless_option = name.starts_with("--") && !is_token_option(name);
+            if is_harmless_option && is_plain(value) {
+                arg.to_owned()
+            } else {
+                format!("{name}=…")
+            }
+        }
+        _ => "…".to_owned(),
+    }
+}
+
+fn is_token_option(arg: &str) -> bool {
+    arg.starts_with("--") && arg.ends_with("-token")
+}
+
+/// Whether the text looks like a name or a path, and not like a URL or a sentence.
 fn is_plain(text: &str) -> bool {
     !text.is_empty()
         && text

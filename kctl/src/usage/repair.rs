@@ -23,6 +23,7 @@ pub fn repair(root: &Command, line: Line) -> Option<(Fit, Line)> {
     search(&mut root.clone(), line, 0)
 }
 
+/// Tries each cure for the first mistake that clap finds, depth first. `edits` counts those so far.
 fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
     let fit = if edits == 0 {
         Fit::Exact
@@ -53,9 +54,12 @@ pub fn find_rejected(error: &clap::Error) -> Option<String> {
 
 /// Helm's `NAME --version 1.2` is `NAME@1.2`. As typed, it would print kctl's version and succeed.
 fn move_version(command: &Command, line: &Line) -> Option<Line> {
-    command
+    let takes_plugin = command
         .get_positionals()
-        .find(|arg| arg.get_id() == "reference")?;
+        .any(|arg| arg.get_id() == "reference");
+    if !takes_plugin {
+        return None;
+    }
     let at = line
         .rest
         .iter()
@@ -100,10 +104,11 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
     let mut variants = Vec::new();
     for replacement in replacements {
         let words: Vec<_> = replacement.split_whitespace().collect();
-        if words
+        // An empty replacement only drops the option, which suits every command.
+        let suits_command = words
             .first()
-            .is_none_or(|option| has_option(command, option))
-        {
+            .is_none_or(|option| has_option(command, option));
+        if suits_command {
             let mut variant = line.clone();
             variant
                 .rest

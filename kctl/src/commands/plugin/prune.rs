@@ -90,6 +90,7 @@ async fn delete(
     Ok(response)
 }
 
+/// Those of `releases` that the cluster no longer has. A dry run that keeps none lists all it has.
 async fn select_gone(client: &Client, mut releases: Vec<ReleaseView>) -> Outcome<Vec<ReleaseView>> {
     let listing = PruneRequest {
         keep: Some(0),

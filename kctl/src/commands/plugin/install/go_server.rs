@@ -61,7 +61,8 @@ async fn complete_options(
     Ok(options)
 }
 
-/// For a stored release, which cannot take any option over.
+/// Checks that a stored release has the running server's options. Its digest is fixed, so kctl
+/// cannot add them.
 ///
 /// # Errors
 /// `PLUGIN_NOT_OURS` if the group's server has options that the release lacks.
@@ -102,6 +103,7 @@ pub(super) fn explain_signature_error(
     ))
 }
 
+/// The flags that would turn the package's `own` options into the `completed` ones.
 fn format_added_flags(own: &ServerOptions, completed: &ServerOptions) -> String {
     let mut words = Vec::new();
     if let Some(priority) = completed.priority
@@ -237,6 +239,7 @@ impl<'a> Takeover<'a> {
             return Ok(());
         }
         let plugin = &self.package.plugin;
+        // An agent masks arguments that look secret. `has_all_args` says that it has masked none.
         let with_secret = self
             .servers
             .iter()

@@ -454,14 +454,17 @@ impl FetchedSources {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
 
-        let is_known = self.catalog.lock.is_some()
-            || self
-                .origins
-                .installed
-                .iter()
-                .flat_map(|plugin| &plugin.origin)
-                .any(|origin| origin.rock == wanted.name);
-        if role == RockRole::Plugin && !is_known && !self.catalog.servers.is_chosen_by_user() {
+        // The name of a bundled plugin is probably a mistake, unless the user has used that rock
+        // before or has chosen the servers.
+        let mut installed_rocks = self
+            .origins
+            .installed
+            .iter()
+            .flat_map(|plugin| &plugin.origin);
+        let is_installed = installed_rocks.any(|origin| origin.rock == wanted.name);
+        let is_deliberate =
+            is_installed || self.catalog.lock.is_some() || self.catalog.servers.is_chosen_by_user();
+        if role == RockRole::Plugin && !is_deliberate {
             bundled::ensure_rock_is_meant(&wanted)?;
         }
 

@@ -19,8 +19,32 @@ const MAX_SILENCE: Duration = Duration::from_secs(20);
 pub struct WaitThrottle {
     max_silence: Duration,
     last_line_at: Instant,
-    /// A key for each wait that was printed.
-    printed: BTreeSet<String>,
+    printed: BTreeSet<PrintedWait>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PrintedWait {
+    stage: String,
+    reason: Code,
+    detail: Detail,
+}
+
+/// What tells waits of the same stage and reason apart.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Detail {
+    Ordinary,
+    ObstacleOnNode(String),
+    Message(String),
+}
+
+impl PrintedWait {
+    fn new(stage: &str, reason: &Code, detail: Detail) -> Self {
+        Self {
+            stage: stage.to_owned(),
+            reason: reason.clone(),
+            detail,
+        }
+    }
 }
 
 impl WaitThrottle {
@@ -51,13 +75,20 @@ impl WaitThrottle {
     /// Like [`Self::should_print`], but also true when a printed wait gets another message.
     pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
         let reason = Code::parse(&wait.reason);
-        let was_printed = self.printed.contains(&format!("{stage} {reason}"));
+        let was_printed =
+            self.printed
+                .contains(&PrintedWait::new(stage, &reason, Detail::Ordinary));
         let is_due = self.should_print(stage, &reason, &wait.node);
+
+        if !is_due && !was_printed {
+            return false;
+        }
 
         // Ignore digits, so that a changing counter is no new reason to wait.
         let cause = wait.message.replace(|c: char| c.is_ascii_digit(), "");
         let has_new_cause =
-            (is_due || was_printed) && self.printed.insert(format!("{stage} {reason}: {cause}"));
+            self.printed
+                .insert(PrintedWait::new(stage, &reason, Detail::Message(cause)));
         is_due || (has_new_cause && reason != Code::IN_PROGRESS)
     }
 
@@ -65,10 +96,13 @@ impl WaitThrottle {
     /// node.
     pub fn should_print(&mut self, stage: &str, reason: &Code, node: &str) -> bool {
         if !is_ordinary(reason) {
-            return self.printed.insert(format!("{stage} {reason} {node}"));
+            let detail = Detail::ObstacleOnNode(node.to_owned());
+            return self.printed.insert(PrintedWait::new(stage, reason, detail));
         }
         let is_due = self.last_line_at.elapsed() >= self.max_silence
-            && self.printed.insert(format!("{stage} {reason}"));
+            && self
+                .printed
+                .insert(PrintedWait::new(stage, reason, Detail::Ordinary));
         if is_due {
             self.note_progress();
         }

@@ -2,7 +2,7 @@
 //!
 //! 1. [`releases`] tries the installs and removals on the leader, and describes them.
 //! 2. The linter reads the schemas that change. An agent compares the files with Kong as if it had
-//!    these schemas already.
+//!    these schemas already. Its answer is the *forecast*.
 //! 3. [`values`] runs the new schemas' validators, which Kong cannot do yet.
 //!
 //! If a schema stays unknown, its configurations are *deferred*: compared only after the install.
@@ -39,12 +39,13 @@ pub struct Plan {
     pub changes: Vec<ConfigChange>,
     /// The plugins whose configurations are deferred.
     pub deferred: BTreeSet<String>,
-    /// What to write before the installs.
+    /// What to write before the installs, because their releases reject Kong's present values.
     pub first_values: Option<Files>,
+    /// kctl may not write this group's configurations.
     pub is_read_only: bool,
 }
 
-/// Also records in `changes` which releases may drop values.
+/// Makes the plan. Also records in `changes` which releases may drop values.
 pub async fn make(
     ctx: &CommandContext,
     files: &Files,
@@ -56,22 +57,8 @@ pub async fn make(
     let removals = releases::plan_removals(ctx, changes, timing, &mut warnings).await?;
     let mut schemas = Schemas::read(ctx, changes, &installs).await?;
 
-    let (compared_files, mut forecast) = match request_forecast(ctx, files, &schemas, timing).await
-    {
-        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
-            schemas.defer_all(&fault.message);
-            let compared_files = files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin));
-            let comparison = Some(compare(ctx, &compared_files.request).await?);
-            (
-                compared_files,
-                ConfigForecast {
-                    comparison,
-                    ..ConfigForecast::default()
-                },
-            )
-        }
-        outcome => outcome?,
-    };
+    let mut forecast = forecast_or_defer_all(ctx, files, &mut schemas, timing).await?;
+    let compared_files = without_deferred(files, &schemas);
     let deferred_files = files.filter_by_plugin(|plugin| schemas.is_deferred(plugin));
     check_without_schemas(ctx, &deferred_files, timing).await?;
 
@@ -86,13 +73,8 @@ pub async fn make(
     comparison
         .changes
         .retain(|change| !deferred.contains(&change.plugin));
-    if changes
-        .options
-        .request
-        .policy
-        .as_ref()
-        .is_some_and(|policy| policy.no_traffic_check)
-    {
+    let policy = changes.options.request.policy.as_ref();
+    if policy.is_some_and(|policy| policy.no_traffic_check) {
         comparison.traffic_warnings.clear();
     }
 
@@ -107,6 +89,7 @@ pub async fn make(
         )
     };
     let mut findings = validate(&mut installs)?;
+    // If a release rejects values that the files replace, try it with the new values written first.
     let first_values = select_first_values(
         ctx,
         files,
@@ -135,12 +118,7 @@ pub async fn make(
         from_deck: forecast.awaited,
         ..DiffOutput::new(comparison, Some(&compared_files))
     };
-    for warning in warnings {
-        let warning = adapt_suggestions(&report.masked_values.mask_text(&warning));
-        if !report.warnings.contains(&warning) {
-            report.warnings.push(warning);
-        }
-    }
+    add_masked_warnings(&mut report, &warnings);
     report.mask_plan();
     Ok(Plan {
         report,
@@ -149,6 +127,15 @@ pub async fn make(
         first_values,
         is_read_only: forecast.read_only,
     })
+}
+
+fn add_masked_warnings(report: &mut DiffOutput, warnings: &[String]) {
+    for warning in warnings {
+        let warning = adapt_suggestions(&report.masked_values.mask_text(warning));
+        if !report.warnings.contains(&warning) {
+            report.warnings.push(warning);
+        }
+    }
 }
 
 /// The part of the request about `plugins`, if their running releases accept it.
@@ -181,17 +168,40 @@ pub fn list_deleted_ids(
         .collect()
 }
 
-/// Also returns the files without the deferred configurations, as the answer numbers them.
+fn without_deferred(files: &Files, schemas: &Schemas) -> Files {
+    files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin))
+}
+
+/// An older cluster makes no forecasts. It can compare only the plugins whose schemas stay.
+async fn forecast_or_defer_all(
+    ctx: &CommandContext,
+    files: &Files,
+    schemas: &mut Schemas,
+    timing: Timing,
+) -> Result<ConfigForecast, Fault> {
+    match request_forecast(ctx, files, schemas, timing).await {
+        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
+            schemas.defer_all(&fault.message);
+            let request = without_deferred(files, schemas).request;
+            Ok(ConfigForecast {
+                comparison: Some(compare(ctx, &request).await?),
+                ..ConfigForecast::default()
+            })
+        }
+        outcome => outcome,
+    }
+}
+
 async fn request_forecast(
     ctx: &CommandContext,
     files: &Files,
     schemas: &Schemas,
     timing: Timing,
-) -> Result<(Files, ConfigForecast), Fault> {
+) -> Result<ConfigForecast, Fault> {
     ctx.client
         .require_level(Level::FIVE, "comparing with coming releases")
         .await?;
-    let files = files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin));
+    let files = without_deferred(files, schemas);
     let request = ForecastRequest {
         configs: Some(files.request.clone()),
         schemas: schemas.to_messages(),
@@ -200,7 +210,7 @@ async fn request_forecast(
             Timing::Now => Vec::new(),
         },
     };
-    Ok((files, ctx.client.unary(ConfigApi::forecast, request).await?))
+    ctx.client.unary(ConfigApi::forecast, request).await
 }
 
 fn to_message(object: DeclaredObject) -> ComingObject {

@@ -75,7 +75,8 @@ pub fn describe_details(results: &[Success<'_>]) -> String {
         clauses.extend(split_clauses(&view.checked).map(|clause| (clause, plugin.clone())));
     }
 
-    // Plugins share most clauses about traffic, and differ in those about their routes.
+    // Plugins share most clauses about traffic, and differ in those about their routes. So
+    // find the plugins of each clause, and join the clauses that have the same plugins.
     let by_plugins = group_by_key(clauses)
         .into_iter()
         .map(|(clause, plugins)| (plugins, clause));
@@ -96,14 +97,18 @@ fn split_clauses(sentence: &str) -> impl Iterator<Item = &str> {
     sentence.split_terminator(ends_clause).map(str::trim_start)
 }
 
+/// What the user can or must do next.
 fn advise(view: &OperationView, note: &str) -> Option<String> {
     let is_removal = view.kind == OperationKind::Remove;
-    match note {
-        _ if view.partial && !is_removal => None,
-        "" if is_removal || view.kind == OperationKind::Upgrade => None,
-        "" => Some("Safe to attach to routes.".to_owned()),
-        note => Some(note.to_owned()),
+    let is_missing_on_some_nodes = view.partial && !is_removal;
+    if is_missing_on_some_nodes {
+        return None;
     }
+    if !note.is_empty() {
+        return Some(note.to_owned());
+    }
+    let is_new_plugin = !is_removal && view.kind != OperationKind::Upgrade;
+    is_new_plugin.then(|| "Safe to attach to routes.".to_owned())
 }
 
 /// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.

@@ -212,8 +212,10 @@ impl GoFiles {
             let dir = Path::new(executable).parent().unwrap_or(Path::new(""));
             let data = DataFiles::choose(&self.others, &self.files[executable], dir, options)?;
             all.packed.extend(data.packed);
-            left_out_by_all =
-                Some(left_out_by_all.as_ref().unwrap_or(&data.left_out) & &data.left_out);
+            left_out_by_all = match left_out_by_all {
+                None => Some(data.left_out),
+                Some(so_far) => Some(so_far.intersection(&data.left_out).cloned().collect()),
+            };
         }
         all.left_out = left_out_by_all.unwrap_or_default();
         Ok(all)

@@ -19,9 +19,9 @@ use super::error::{
 use super::go::ExecutableSink;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::package::Package;
-use super::path::{full_path, plugin_of_entry_point};
+use super::path::plugin_of_entry_point;
 use super::tree::{Body, Files, Node, Tree, link_in_plugin_error};
-use super::ustar::{BLOCK, split_ustar_path, write_files};
+use super::ustar::{BLOCK, write_files};
 use super::{go, path, tar};
 
 /// The largest artifact of a release in Lua: its content, with a header and padding for each file.
@@ -237,19 +237,6 @@ mod tests {
         Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
 
-    #[test]
-    fn a_long_path_is_split_only_if_both_parts_fit() {
-        let long = format!("{}/{}", "a".repeat(150), "b".repeat(100));
-        assert_eq!(split_ustar_path(&long), Some((&long[..150], &long[151..])));
-        for path in [
-            format!("{}/{}", "a".repeat(160), "b"),
-            format!("a/{}", "b".repeat(101)),
-            "b".repeat(101),
-        ] {
-            assert_eq!(split_ustar_path(&path), None, "{path}");
-        }
-    }
-
     /// Stores identify artifacts by their digest and compare them bytewise, so this format must
     /// never change.
     #[test]
@@ -286,7 +273,7 @@ mod tests {
         let expected: Vec<_> = package
             .files
             .iter()
-            .map(|file| full_path(&package.plugin, &file.entry.path).into())
+            .map(|file| path::full_path(&package.plugin, &file.entry.path).into())
             .collect();
         assert_eq!(paths, expected as Vec<std::path::PathBuf>);
     }

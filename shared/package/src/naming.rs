@@ -12,7 +12,7 @@ use super::lua::Scan;
 use super::package::Package;
 use super::path::file_name;
 use super::rockspec::Rockspec;
-use super::version::{is_version, rock_name, version_of_rock};
+use super::version::{is_version, rock_name};
 
 /// The version that the plugin itself states: in the `-dump` output of a plugin in Go, or as the
 /// handler's `VERSION`.
@@ -173,19 +173,6 @@ pub(super) fn schema_name(files: &[(String, Vec<u8>)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_version_is_read_from_a_rocks_file_name() {
-        for (stem, version) in [
-            ("kong-plugin-foo-1.2.0-1", Some("1.2.0")),
-            ("foo-0.1beta-12", Some("0.1beta")),
-            ("foo-scm-1", None),
-            ("foo-1.2.0", None),
-            ("foo", None),
-        ] {
-            assert_eq!(version_of_rock(stem).as_deref(), version, "{stem}");
-        }
-    }
 
     #[test]
     fn a_version_or_branch_is_stripped_from_a_name() {

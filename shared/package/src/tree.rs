@@ -16,7 +16,6 @@ use super::error::{packing_error, quote_name, read_error};
 use super::format::Format;
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::path;
-use super::path::is_kctl_file;
 
 /// The path and content of each file.
 pub(super) type Files = Vec<(String, Vec<u8>)>;
@@ -354,7 +353,7 @@ pub(super) fn link_in_plugin_error(path: &str) -> Fault {
 
 /// Whether the file is compiled, or one of kctl's own files. `head` has its first bytes.
 pub fn may_be_of_go_release(path: &str, head: &[u8]) -> bool {
-    !path::is_hidden(path) && (Format::of(head).is_some() || is_kctl_file(path))
+    !path::is_hidden(path) && (Format::of(head).is_some() || path::is_kctl_file(path))
 }
 
 /// A built rock has its compiled modules below `lib`.

@@ -1,7 +1,6 @@
 //! Writes the plain ustar format of artifacts, in which the same files always give the same bytes.
 
-use std::io;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 
 use ::tar::{EntryType, Header};
 
@@ -62,4 +61,22 @@ pub(super) fn write_files(
 /// The number of zeros after a file of this size.
 pub(super) fn padding(size: u64) -> usize {
     (size.next_multiple_of(BLOCK as u64) - size) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_path_is_split_only_if_both_parts_fit() {
+        let long = format!("{}/{}", "a".repeat(150), "b".repeat(100));
+        assert_eq!(split_ustar_path(&long), Some((&long[..150], &long[151..])));
+        for path in [
+            format!("{}/{}", "a".repeat(160), "b"),
+            format!("a/{}", "b".repeat(101)),
+            "b".repeat(101),
+        ] {
+            assert_eq!(split_ustar_path(&path), None, "{path}");
+        }
+    }
 }

@@ -34,3 +34,21 @@ pub(super) fn rock_name(stem: &str) -> Option<&str> {
         .all(|b| b.is_ascii_alphanumeric() || b == b'.');
     (is_revision && is_rock_version).then_some(name)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_is_read_from_a_rocks_file_name() {
+        for (stem, version) in [
+            ("kong-plugin-foo-1.2.0-1", Some("1.2.0")),
+            ("foo-0.1beta-12", Some("0.1beta")),
+            ("foo-scm-1", None),
+            ("foo-1.2.0", None),
+            ("foo", None),
+        ] {
+            assert_eq!(version_of_rock(stem).as_deref(), version, "{stem}");
+        }
+    }
+}

@@ -83,12 +83,11 @@ fn copy_to(dir: &Path) -> io::Result<()> {
 
 /// Replaces the file by a rename, because a running executable cannot be written.
 fn replace_file(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    io::copy(&mut content, file.as_file_mut())?;
-    file.as_file()
-        .set_permissions(Permissions::from_mode(mode))?;
-    file.persist(dir.join(name))?;
-    Ok(())
+    kctl_net::file::replace(&dir.join(name), mode, |file| {
+        io::copy(&mut content, file)?;
+        // Kong's container may have another user, so the umask must not apply.
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }
 
 /// The hook finds the executable beside itself, so Kong's container may mount the volume anywhere.

@@ -33,6 +33,7 @@ use kctl_agent_core::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_agent_core::repairs::Repairs;
 use kctl_agent_core::status;
 use kctl_agent_core::wanted::WantedPlugins;
+use kctl_net::disk;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
@@ -318,7 +319,7 @@ impl Agent {
     ) {
         let record = self.ledger.record();
         let mut status = status::compose(spec, observed, &record.attempts, current_step);
-        status.disks = kctl_net::disk::measure_all(&self.directories);
+        status.disks = disk::measure_all(&self.directories);
         status.task = self.entities.borrow().clone();
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;

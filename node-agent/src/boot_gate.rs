@@ -5,7 +5,7 @@
 //! desired state:
 //!
 //! 1. Get the spec from the control plane, or take the last known one if no member answers.
-//! 2. Decide which releases Kong should load ([`plan`]).
+//! 2. Decide which releases Kong should load ([`boot_plan`]).
 //! 3. Fetch missing files, and link them in a link directory.
 //! 4. Test that Kong can load them.
 //! 5. Write kong.conf.

@@ -122,6 +122,7 @@ pub struct KongSection {
     pub admin_key_file: Option<PathBuf>,
     /// The LuaRocks executable for the method luarocks; by default the one in `PATH`.
     pub luarocks: Option<PathBuf>,
+    /// How thoroughly a change is tested in a temporary Kong first.
     pub preflight: Preflight,
     pub apply: Apply,
     /// Shortest time between two reloads. Restoring the previous configuration does not wait.

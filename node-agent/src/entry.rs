@@ -17,6 +17,7 @@ use ::kctl_kong_adapter;
 use clap::Command;
 use kctl_agent_core::gateway::{Gateway, KongObservation};
 use kctl_host::directory_lock::DirectoryLock;
+use kctl_kong_adapter::Kong;
 use kctl_net::daemon::Daemon;
 use kctl_net::network::{Network, Tcp, dialer};
 use kctl_shared::fault::Fault;
@@ -100,7 +101,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
     );
     // A Kong that was never started has no prefix, so there is nothing to lock.
     let _prefix_lock = DirectoryLock::acquire(&[&kong.prefix])?;
-    let gateway = Arc::new(kctl_kong_adapter::Kong::new(kong));
+    let gateway = Arc::new(Kong::new(kong));
 
     let upgrade_watcher = tokio::spawn({
         let gateway = gateway.clone();

@@ -1,5 +1,7 @@
 //! Tells the control plane that an ephemeral node has ended, so that nothing waits for it. A
 //! goodbye that does not arrive only costs time: the node is then forgotten for its silence.
+//!
+//! An *ephemeral* node comes and goes without a person, such as a container.
 
 use std::time::Duration;
 
@@ -38,14 +40,15 @@ pub async fn is_due(gateway: &dyn Runtime) -> bool {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
-    is_shutting_down().await
+    is_machine_shutting_down().await
         || tokio::time::timeout(KONG_EXIT_TIMEOUT, kong_exit)
             .await
             .is_ok()
 }
 
-/// At a shutdown, systemd stops the agent before Kong.
-async fn is_shutting_down() -> bool {
+/// Whether the whole machine shuts down. Kong still runs then, because systemd stops the agent
+/// first.
+async fn is_machine_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
     systemctl.arg("is-system-running").kill_on_drop(true);
     let outcome = tokio::time::timeout(KONG_EXIT_TIMEOUT, systemctl.output()).await;
@@ -55,6 +58,7 @@ async fn is_shutting_down() -> bool {
 /// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its
 /// tasks on at once.
 pub async fn say(config: &Config, ending: Ending) {
+    // A node that has never joined is unknown to the cluster.
     if certificates::has_to_join(config) {
         return;
     }

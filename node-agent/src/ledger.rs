@@ -2,6 +2,9 @@
 //!
 //! Every write replaces the file atomically. A failed write ends the process, because the content
 //! of the disk is unknown after it.
+//!
+//! The *nonce* in it is the random id of this installation of the agent. The ledger also numbers
+//! the *link directories*, each of which has links to the files of one list of plugins.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -254,6 +257,7 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
 #[cfg(test)]
 mod tests {
     use kctl_shared::operation_id::OperationId;
+    use kctl_shared::spec::{EntityTask, PluginSpec};
 
     use super::*;
 
@@ -305,7 +309,7 @@ mod tests {
         // The stored spec still rejects an older one, and other content under its generation.
         assert_eq!(ledger.accept(spec(4)).unwrap_err().code, Code::STALE_SPEC);
         let other = NodeSpec {
-            task: Some(kctl_shared::spec::EntityTask {
+            task: Some(EntityTask {
                 grant: Default::default(),
                 operation: OperationId::new("o"),
                 plugin: "p".parse().unwrap(),
@@ -374,7 +378,7 @@ mod tests {
         assert!(ledger.accept(spec(5)).unwrap());
         let release =
             |version: &str| Some(ReleaseRef::new(version, Digest::of(version.as_bytes())));
-        let plugin_spec = kctl_shared::spec::PluginSpec {
+        let plugin_spec = PluginSpec {
             enabled: release("1"),
             ..Default::default()
         };

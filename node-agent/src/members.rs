@@ -56,12 +56,18 @@ impl Members {
     /// Stores the members that the control plane named.
     pub fn learn(&self, urls: Vec<String>) {
         let are_all_permitted = urls.iter().all(|url| self.dialer.check(url).is_ok());
+        if urls.is_empty() || !are_all_permitted {
+            return;
+        }
+
         let mut learned = self.learned.lock();
-        // Ignore a list that equals the configuration.
-        let equals_configuration = learned.is_empty()
-            && urls.len() == self.configured.len()
-            && urls.iter().all(|url| self.configured.contains(url));
-        if urls.is_empty() || !are_all_permitted || equals_configuration || *learned == urls {
+        let is_known = if learned.is_empty() {
+            urls.len() == self.configured.len()
+                && urls.iter().all(|url| self.configured.contains(url))
+        } else {
+            *learned == urls
+        };
+        if is_known {
             return;
         }
         tracing::info!(?urls, "members of the control plane");

@@ -1,8 +1,11 @@
 //! Moves an agent that runs as root out of a Lua directory that other users can change. Root must
-//! not write where they could redirect it with a link (I26).
+//! not write where they could redirect it with a link (invariant I26 in ARCHITECTURE.md).
 //!
 //! The agent copies the releases once into a directory of its own, and never writes to the former
 //! one. Kong goes on loading from there until the next change.
+//!
+//! The *Lua directory* has the plugin files, in one *slot* for each release: `METHOD/PLUGIN/SLOT`.
+//! A path is *exposed* if other users can change a directory on the way to it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -18,13 +21,15 @@ use crate::config::{Config, default_lua_dir, default_state_dir};
 /// A file in the new directory with the path of the former one. It is written last.
 const COPIED_FROM: &str = "copied-from";
 
-/// The directory to use in place of `lua_dir`; `None` if that is safe, or if no other is.
+/// Chooses a directory to use in place of `lua_dir`. Returns `None` if `lua_dir` is safe, or if
+/// there is no safe replacement.
 pub fn choose_safe_lua_dir(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
     let mut candidates = Vec::new();
     if state_dir == default_state_dir() {
         candidates.push(default_lua_dir());
     }
-    candidates.push(state_dir.with_file_name(format!("{}-lua", state_dir.file_name()?.display())));
+    let sibling_name = format!("{}-lua", state_dir.file_name()?.display());
+    candidates.push(state_dir.with_file_name(sibling_name));
     candidates
         .retain(|directory| is_usable_lua_dir(directory) && find_exposure(directory).is_none());
 
@@ -54,27 +59,15 @@ fn is_copy_of(directory: &Path, former: &Path) -> bool {
 /// # Errors
 /// Those of the file system.
 pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
-    let Config {
-        lua_dir,
-        former_lua_dir,
-        state_dir,
-        ..
-    } = config;
-    let exposure = find_exposure(state_dir).or_else(|| find_exposure(lua_dir));
-    if let Some(exposure) = exposure
-        && !config.ephemeral
-    {
-        tracing::warn!(
-            "{exposure}, so others can replace the agent's files; choose a state_dir that \
-             only root can change"
-        );
-    }
-    let Some(former) = former_lua_dir
-        .as_ref()
-        .filter(|former| !is_copy_of(lua_dir, former))
-    else {
+    warn_if_exposed(config);
+
+    let lua_dir = &config.lua_dir;
+    let Some(former) = &config.former_lua_dir else {
         return Ok(());
     };
+    if is_copy_of(lua_dir, former) {
+        return Ok(());
+    }
 
     for method in Method::NAMES {
         let plugins = Place::to_change(&former.join(method)).and_then(|place| place.entries());
@@ -95,6 +88,19 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
         &lua_dir.join(COPIED_FROM),
         former.as_os_str().as_encoded_bytes(),
     )
+}
+
+/// Warns if a permanent node still works in an exposed directory.
+fn warn_if_exposed(config: &Config) {
+    let exposure = find_exposure(&config.state_dir).or_else(|| find_exposure(&config.lua_dir));
+    if let Some(exposure) = exposure
+        && !config.ephemeral
+    {
+        tracing::warn!(
+            "{exposure}, so others can replace the agent's files; choose a state_dir that \
+             only root can change"
+        );
+    }
 }
 
 /// Copies the directory of one release. It gets its final name only when it is complete.

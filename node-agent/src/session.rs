@@ -5,6 +5,8 @@
 //! 1. Choose a member (`search.rs`), and send `Hello` with the node's identity and status.
 //! 2. The leader answers `Welcome`. A follower names the leader, or forwards the stream to it.
 //! 3. Exchange heartbeats, statuses and specs until the stream ends (`stream.rs`).
+//!
+//! A *member* is a server of the control plane, and a *spec* is the node's desired state.
 
 mod downloads;
 mod search;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_agent_core::ledger_state::LedgerState;
+use kctl_kong::process::supervised;
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -85,7 +88,7 @@ impl Identity {
             nonce: record.nonce.clone(),
             boot: record.boot,
             forget_after: config.ephemeral.then_some(config.forget_after),
-            is_supervised: config.is_supervised || kctl_kong::process::supervised::is_supervised(),
+            is_supervised: config.is_supervised || supervised::is_supervised(),
         }
     }
 

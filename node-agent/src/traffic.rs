@@ -109,7 +109,7 @@ impl Monitor {
     async fn keep_reading_routes(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         loop {
             self.may_need_routes.notified().await;
-            // Kong's version is unknown until then.
+            // Reading routes needs Kong's version, which is unknown until the first turn.
             if self.recorder.lock().is_first_turn() {
                 continue;
             }
@@ -124,6 +124,7 @@ impl Monitor {
         }
     }
 
+    /// Tells the recorder which of the routes read so far each change affects.
     fn select_routes(&self, gateway: &dyn Traffic) {
         let routes = &mut self.recorder.lock().routes;
         routes.set_routes(gateway.select_routes(&routes.list_wanted()));

@@ -1,8 +1,12 @@
-//! The actions of the agent. [`crate::reconcile`] chooses them, and [`kctl_node_agent::agent`] executes one
-//! at a time.
+//! The actions of the agent. [`crate::reconcile`] chooses them, and the agent's main loop executes
+//! one at a time.
 //!
 //! `wanted` is always the whole list of kctl's plugins after the change. `plugins` names those that
 //! change, each with its grant: the position in the Raft log that allowed the change.
+//!
+//! A *scratch* Kong is a second, temporary one. To *prove* a list of plugins is to check that the
+//! running Kong has loaded it. A *placement* is a release with the *method* that installed its
+//! files. Kong loads them through a *link directory*, which users know as a generation.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -9,6 +9,9 @@
 //! - A *link directory* holds links to the releases that one configuration of Kong loads.
 //! - To *prove* a change means to verify that Kong's workers run the wanted releases.
 //! - An *entity* is one configuration of a plugin, as Kong stores it.
+//! - A *preflight* tests a list of plugins in a temporary Kong. A *rehearsal* also sends requests
+//!   through it, to compare the new releases with the former ones.
+//! - *Old workers* are those from before a reload that still finish their requests.
 //! - A *grant* is the control plane's permission for this node to make one change.
 
 use std::collections::{BTreeMap, BTreeSet};

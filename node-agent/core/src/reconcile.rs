@@ -243,6 +243,7 @@ fn plan_plugin_actions(
         }
     }
     retain_unblocked(&mut awaiting_reload, spec, observed);
+    // A preflight that also sends test requests (a rehearsal) is slow, so rollbacks go before it.
     rehearsals::postpone_for_way_back(&mut immediate_actions, &awaiting_reload, spec);
     let mut actions = preflights::merge(immediate_actions, observed, attempts);
 

@@ -1,4 +1,6 @@
 //! Writes files and directories durably, and readable for Kong's workers whatever the umask is.
+//!
+//! Labels such as `"store.file"` name a write for the tests that inject faults; see [`durable`].
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};

@@ -14,6 +14,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 
 pub use faults::fault_point;
+use kctl_net::disk::measure;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, MIN_FREE_BYTES};
 
@@ -353,7 +354,7 @@ pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
 
 /// `DISK_LOW` or `DISK_FULL`, if the directory is running out of space.
 pub fn find_shortage(directory: &Path) -> Option<Failure> {
-    kctl_net::disk::measure(directory)?.find_shortage()
+    measure(directory)?.find_shortage()
 }
 
 /// `None` if the file is missing or damaged.

@@ -5,6 +5,9 @@
 //! |---|---|
 //! | seccomp (`sockets.rs`) | every socket but Unix sockets |
 //! | Landlock | writes to other files; on newer kernels also signals and Unix sockets of other programs |
+//!
+//! A *rehearsal* sends test requests through a new release in a temporary Kong. The plugin's code
+//! runs there with real configurations, so it must not reach real services.
 
 mod sockets;
 
@@ -28,19 +31,22 @@ use crate::process_group::ProcessGroup;
 /// The first version that covers all Unix sockets. An older kernel enforces what it knows.
 const LANDLOCK_ABI: ABI = ABI::V9;
 
-/// Processes stay sealed after it is dropped.
+/// Starts sealed processes. They stay sealed after this value is dropped.
 #[derive(Debug)]
 pub struct Seal {
+    /// Landlock's rules.
     ruleset: OwnedFd,
     /// Gets a byte for each refused socket, so that Kong's worker can count them too.
     refusals: File,
-    /// The threads of [`Self::spawn`] end when this pipe closes.
-    alive: (PipeReader, PipeWriter),
+    /// A pipe without data. Dropping the seal closes it, which ends the threads of [`Self::spawn`].
+    alive: PipeReader,
+    _keep_alive: PipeWriter,
 }
 
 /// When the limit on files begins.
 #[derive(Clone, Copy, Debug)]
 pub enum FileLimit {
+    /// Before the program starts.
     AtOnce,
     /// The process inherits [`Seal::ruleset`], and applies it when it is ready.
     Deferred,
@@ -62,15 +68,17 @@ impl Seal {
     pub fn new(directory: &Path, refusals: File) -> io::Result<Self> {
         let ruleset = create_ruleset(directory).map_err(io::Error::other)?;
         let ruleset = ruleset.ok_or_else(|| io::Error::other("the kernel offers no Landlock"))?;
-        // A filter is for good, so a thread of its own tries it.
+        // Test that seccomp works. A filter cannot be removed, so use a throwaway thread.
         let trial = std::thread::Builder::new().spawn(SocketFilter::install)?;
         if let Ok(Err(error)) = trial.join() {
             return Err(io::Error::other(format!("seccomp fails: {error}")));
         }
+        let (alive, keep_alive) = io::pipe()?;
         Ok(Self {
             ruleset,
             refusals,
-            alive: io::pipe()?,
+            alive,
+            _keep_alive: keep_alive,
         })
     }
 
@@ -88,11 +96,11 @@ impl Seal {
     /// As [`ProcessGroup::spawn`], under the seal.
     ///
     /// A new thread takes the socket filter and starts the command, which inherits it. That thread
-    /// then answers the filter's questions.
+    /// stays: the kernel asks it about each IP socket of the command, and it refuses them all.
     pub fn spawn(&self, mut command: Command, limit: FileLimit) -> io::Result<SealedProcess> {
         self.limit_files(&mut command, limit);
         let runtime = tokio::runtime::Handle::current();
-        let alive = self.alive.0.try_clone()?;
+        let alive = self.alive.try_clone()?;
         let mut refusals = self.refusals.try_clone()?;
         let was_refused = Arc::new(AtomicBool::new(false));
         let (sender, receiver) = mpsc::channel();
@@ -101,7 +109,10 @@ impl Seal {
             let _runtime = runtime.enter();
             let filter = match SocketFilter::install() {
                 Ok(filter) => filter,
-                Err(error) => return drop(sender.send(Err(error))),
+                Err(error) => {
+                    drop(sender.send(Err(error)));
+                    return;
+                }
             };
             let process = ProcessGroup::spawn(&mut command).map(|(child, group)| SealedProcess {
                 child,
@@ -130,6 +141,7 @@ impl Seal {
                     FileLimit::AtOnce => {
                         libc::syscall(libc::SYS_landlock_restrict_self, ruleset, 0)
                     }
+                    // Clear close-on-exec, so that the program inherits the ruleset.
                     FileLimit::Deferred => {
                         libc::fcntl(ruleset, libc::F_SETFD, FdFlags::empty().bits()).into()
                     }

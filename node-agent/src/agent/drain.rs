@@ -1,8 +1,10 @@
 //! Takes the node out of its load balancer before Kong is briefly unavailable, and brings it back
 //! afterwards.
 //!
-//! Draining is an action of the reconciler. `DrainState` in the ledger is durable, so an agent that
-//! is killed between drain and undrain still brings its node back. A drained node is not verified.
+//! The user configures a command, a *hook*, for each direction. The [`DrainState`] is kept in the
+//! field `traffic` of the *ledger*, the agent's state file. So an agent that is killed between
+//! drain and undrain still brings its node back. A label such as `"ledger.drained"` names a write
+//! for the tests that inject faults.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,10 +48,11 @@ impl Balancer {
             return Ok(());
         };
         let outcome = hooks.run(hook, node).await;
-        self.last_failure = outcome.clone().err().map(|failure| {
+        self.last_failure = None;
+        if let Err(failure) = &outcome {
             tracing::warn!(%failure, "hook failed");
-            (Instant::now(), failure)
-        });
+            self.last_failure = Some((Instant::now(), failure.clone()));
+        }
         outcome
     }
 }
@@ -74,6 +77,7 @@ impl Agent {
         }
     }
 
+    /// Brings the node back. After a failure the state stays `Unsure`, so the main loop retries.
     pub(super) async fn undrain(&mut self) {
         self.ledger.update("ledger.undraining", |record| {
             record.traffic = DrainState::Unsure

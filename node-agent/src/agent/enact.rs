@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kctl_agent_core::action::join_names;
 use kctl_agent_core::gateway::{EnactError, Intent};
 use kctl_agent_core::ledger_state::LedgerState;
 use kctl_agent_core::reconcile::{NodeObservation, purpose};
@@ -262,7 +263,7 @@ impl Agent {
         } else {
             "failed together, now trying them one by one"
         };
-        tracing::warn!(plugins = kctl_agent_core::action::join_names(plugins), %failure, "{outcome}");
+        tracing::warn!(plugins = join_names(plugins), %failure, "{outcome}");
     }
 
     pub(super) fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {

@@ -7,6 +7,9 @@
 //! Throughout, `wanted` is the whole list to test, and `plugins` are those that change, each with
 //! the *grant* (the leader's permission) for the change. `observed.proven` is the list that Kong
 //! was last seen to run.
+//!
+//! A preflight may include *rehearsals*, which send the same requests through the former and the
+//! new release. A newer spec can cancel them.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +57,7 @@ impl Agent {
         delete_link_dir(&wanted);
 
         match outcome {
-            // It was cancelled, and stays due if the spec still asks for it.
+            // A rehearsal was cancelled. The preflight stays due if the spec still asks for it.
             Ok(None) => {}
             // Not durable: after a power loss the preflight runs again.
             Ok(Some(check)) => self.ledger.update_in_memory(|record| {
@@ -79,20 +82,27 @@ impl Agent {
                 });
                 tracing::warn!(plugins = join_names(plugins), %failure, "failed");
             }
-            Err(failure) => {
-                // If several plugins were tested together, it is not yet known which one is faulty.
-                let mut is_final = false;
-                self.ledger.update("ledger.failed", |record| {
-                    is_final = record.attempts.record_failed_preflight(plugins, &failure);
-                });
-                let outcome = if is_final {
-                    "failed"
-                } else {
-                    "failed together, now trying them apart"
-                };
-                tracing::warn!(plugins = join_names(plugins), %failure, "{outcome}");
-            }
+            Err(failure) => self.record_failed_preflight(plugins, &failure),
         }
+    }
+
+    /// Records a failure. It may not be final if several plugins were tested together, because the
+    /// faulty one is not known yet.
+    fn record_failed_preflight(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        failure: &Failure,
+    ) {
+        let mut is_final = false;
+        self.ledger.update("ledger.failed", |record| {
+            is_final = record.attempts.record_failed_preflight(plugins, failure);
+        });
+        let outcome = if is_final {
+            "failed"
+        } else {
+            "failed together, now trying them apart"
+        };
+        tracing::warn!(plugins = join_names(plugins), %failure, "{outcome}");
     }
 
     /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
@@ -215,7 +225,9 @@ fn select_config_checks(
 
 /// Deletes the temporary link directory of `wanted`.
 fn delete_link_dir(wanted: &WantedPlugins) {
-    if let Some(Err(error)) = wanted.link_dir.as_ref().map(std::fs::remove_dir_all) {
+    if let Some(link_dir) = &wanted.link_dir
+        && let Err(error) = std::fs::remove_dir_all(link_dir)
+    {
         tracing::warn!(%error, "could not delete a temporary generation");
     }
 }

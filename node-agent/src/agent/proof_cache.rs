@@ -2,6 +2,9 @@
 //!
 //! The full check (the *proof*) costs more than a turn should. So it is repeated only if Kong's
 //! master or the list of plugins has changed, or if the observation gives a reason for doubt.
+//!
+//! The *proven* plugins are those that Kong was last seen to run. Their *link directory* has links
+//! to their files. The *prepared* configuration is the one that Kong's next reload loads.
 
 use kctl_agent_core::gateway::{KongObservation, Runtime};
 use kctl_agent_core::wanted::WantedPlugins;
@@ -30,6 +33,10 @@ impl ProofCache {
         });
     }
 
+    fn contains(&self, proof: &Proof) -> bool {
+        self.last_proof.as_ref() == Some(proof)
+    }
+
     /// Checks that Kong still runs `proven`. Runs the full check if necessary, and caches a pass.
     pub(super) async fn check(
         &mut self,
@@ -45,12 +52,11 @@ impl ProofCache {
             plugins: proven.clone(),
         };
 
+        let is_proven_list_prepared = kong.prepared_link_dir == proven.link_dir;
+
         // Keep the last proof while Kong's workers hang. Losing it would make the agent reload the
         // same releases, which cures nothing and delays a change to other releases.
-        if kong.is_unresponsive
-            && kong.prepared_link_dir == proven.link_dir
-            && self.last_proof.as_ref() == Some(&needed_proof)
-        {
+        if kong.is_unresponsive && is_proven_list_prepared && self.contains(&needed_proof) {
             return Ok(());
         }
 
@@ -76,10 +82,11 @@ impl ProofCache {
 
         // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected
         // it.
-        if kong.prepared_plugins.is_some() && kong.prepared_link_dir != proven.link_dir {
+        let has_prepared_configuration = kong.prepared_plugins.is_some();
+        if has_prepared_configuration && !is_proven_list_prepared {
             self.last_proof = None;
         }
-        if kong.has_unusable_server || self.last_proof.as_ref() != Some(&needed_proof) {
+        if kong.has_unusable_server || !self.contains(&needed_proof) {
             let proof = gateway.prove_running(proven).await;
             proof.inspect_err(
                 |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),

@@ -1,5 +1,9 @@
 //! The step of the boot gate that fetches files. Before Kong starts, it verifies each release that
 //! Kong will load, and downloads those that are missing or changed.
+//!
+//! The *boot gate* is the command that installs a node's plugins before Kong starts. It gets a
+//! release's archive, the *artifact*, from a *member* (a server of the control plane) or from the
+//! *fallback* (a directory of exported plugins).
 
 use std::time::Duration;
 
@@ -51,10 +55,11 @@ impl Files<'_> {
             }
 
             missing_releases.push(format!("{plugin} {}", release.version));
-            let former_release = former.listed.get(&plugin);
-            match former_release
-                .filter(|intact_release| self.packages.verify(&plugin, &intact_release.placement()))
-            {
+            let intact_former = former
+                .listed
+                .get(&plugin)
+                .filter(|release| self.packages.verify(&plugin, &release.placement()));
+            match intact_former {
                 Some(intact_release) => wanted.listed.insert(plugin, intact_release.clone()),
                 None => wanted.listed.remove(&plugin),
             };
@@ -70,9 +75,7 @@ impl Files<'_> {
         release: &ReleaseRef,
         deadline: Option<Instant>,
     ) -> Result<(), Fault> {
-        let placement = release.placement();
-        let version = &release.version;
-        if self.packages.verify(plugin, &placement) {
+        if self.packages.verify(plugin, &release.placement()) {
             return Ok(());
         }
 
@@ -97,7 +100,13 @@ impl Files<'_> {
             }
         }
 
-        // No source has sent the release.
+        Err(self.explain_unavailable(plugin, release, &why))
+    }
+
+    /// The error for a release that no source has sent. `why` is the last source's failure.
+    fn explain_unavailable(&self, plugin: &PluginName, release: &ReleaseRef, why: &str) -> Fault {
+        let placement = release.placement();
+        let version = &release.version;
         let is_stored = self
             .packages
             .stored()
@@ -110,9 +119,9 @@ impl Files<'_> {
         };
         let message =
             format!("the files of {plugin} {version} {problem}, and no member sent them ({why})");
-        Err(Fault::new(code, message).hint(format!(
+        Fault::new(code, message).hint(format!(
             "start the control plane and run this again; {}",
             self.options.override_hint()
-        )))
+        ))
     }
 }

@@ -3,7 +3,9 @@
 //!
 //! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db`
 //! in Kong's chart does, would fail forever, even after the members have returned or the plugin was
-//! replaced. So `run` ends it, and its next start asks the members again.
+//! replaced. So the container's first process ends it, and its next start asks the members again.
+//!
+//! A *member* is a server of the control plane.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -75,8 +77,8 @@ pub async fn run(
     Ok(code)
 }
 
-/// Whether Kong fails to load these plugins, and names one of them. A job whose plugins are
-/// complete is watched only then.
+/// Whether Kong fails to load these plugins, with an error that names a plugin. If the container
+/// has all its plugins, only such a failure makes it necessary to watch the job.
 pub async fn fails_to_load(
     config: &Config,
     settings: &KongSettings,
@@ -90,6 +92,7 @@ pub async fn fails_to_load(
     }
 
     let mut environment = start_environment::own();
+    // These variables have moved into kctl's copy of kong.conf, and would override its edits.
     environment.retain(|name, _| !settings.moved_variables().contains(name));
     match Kong::without_cleanup(kong_config, Limits::default())
         .test_load(plugins, &environment)

@@ -100,9 +100,10 @@ fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {
 /// Chooses the pause after a round.
 fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) -> Duration {
     let has_late_data_planes = !report.late.is_empty();
+    let is_first_write_unverified = report.scans == 1 && report.pending > 0;
     match outcome {
-        // A person waits for the check of a task's first write.
-        Ok(RoundOutcome::Wrote) if report.scans == 1 && report.pending > 0 => Duration::ZERO,
+        // The next round verifies the write, and a person waits for that.
+        Ok(RoundOutcome::Wrote) if is_first_write_unverified => Duration::ZERO,
         Ok(RoundOutcome::Wrote) => SHORT_PAUSE,
         Ok(RoundOutcome::WroteNothing) if has_late_data_planes => RETRY_PAUSE,
         Ok(RoundOutcome::WroteNothing) => IDLE_PAUSE,

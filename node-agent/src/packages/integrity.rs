@@ -1,5 +1,8 @@
 //! Checks that placed files are unchanged. To avoid hashing them every second, it hashes them only
 //! if their metadata changed since the last time.
+//!
+//! A *placement* is a release with the method that put it on the node. Its *extras* are its modules
+//! outside the plugin's own directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -52,6 +55,7 @@ impl Packages {
         damaged
     }
 
+    /// Whether the files match the release. Caches the answer.
     pub(super) fn is_intact(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let key = (plugin.clone(), placement.clone());
         let metadata_hash = self.metadata_hash(plugin, placement);

@@ -14,12 +14,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_host::blocking::run_blocking;
 use kctl_host::disk::{io_failure, write_all_new, write_new};
 use kctl_host::guarded;
 use kctl_host::process_group::{DEFAULT_PATH, ProcessGroup};
 use kctl_kong::installation::locate;
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use super::work_dir::WorkDir;
@@ -49,7 +51,7 @@ pub(super) struct Rock {
 }
 
 impl Rock {
-    pub fn of(plugin: &kctl_shared::name::PluginName, version: &str) -> Self {
+    pub fn of(plugin: &PluginName, version: &str) -> Self {
         Self {
             name: rock::name(plugin),
             version: rock::version(version),
@@ -193,7 +195,7 @@ impl Luarocks {
         let source = work_dir.path().join(dir_name);
 
         // Write the input for LuaRocks, as the user that runs it.
-        kctl_host::blocking::run_blocking({
+        run_blocking({
             let input_file = source.join(&file);
             let package = package.clone();
             let source = source.clone();

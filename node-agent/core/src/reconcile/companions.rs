@@ -2,6 +2,10 @@
 //!
 //! Plugins may bring the same Lua module, but Kong can load only one version of it. So if a new
 //! release changes such a module, the other plugins that bring it must change in the same reload.
+//!
+//! A plugin's spec (its desired state) has the *enabled* release, which Kong should run, and
+//! *staged* releases, whose files the node should have. `wanted` is the list of plugins that Kong
+//! will get. A *placement* is a release with the method that installed it.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +39,8 @@ pub(super) fn add(
     observed: &NodeObservation,
 ) -> Option<BTreeSet<PluginName>> {
     let mut changed = BTreeSet::from([plugin.clone()]);
-    let mut unchecked = vec![plugin.clone()];
-    while let Some(current) = unchecked.pop() {
+    let mut to_visit = vec![plugin.clone()];
+    while let Some(current) = to_visit.pop() {
         let Some(placement) = wanted.listed.get(&current).map(ReleaseRef::placement) else {
             continue;
         };
@@ -63,12 +67,13 @@ pub(super) fn add(
 
             wanted.change(&other, next_release);
             changed.insert(other.clone());
-            unchecked.push(other);
+            to_visit.push(other);
         }
     }
     Some(changed)
 }
 
+/// What happens to a companion.
 enum Change<'a> {
     To(&'a ReleaseRef),
     Disable,

@@ -1,5 +1,7 @@
-//! Merges the preflights of several plugins into one. A scratch Kong takes as long to test ten
-//! plugins as to test one.
+//! Merges the preflights of several plugins into one. A *preflight* tests a list of plugins in a
+//! temporary Kong, which takes as long for ten changes as for one.
+//!
+//! Each list is the *proven* one, which Kong was last seen to run, with some changes.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,9 @@ use crate::wanted::WantedPlugins;
 
 /// A preflight before merging.
 struct SinglePreflight {
+    /// The plugins that change, each with the leader's permission for that.
     plugins: BTreeMap<PluginName, Grant>,
+    /// The whole list to test.
     wanted: WantedPlugins,
 }
 
@@ -75,6 +79,7 @@ fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool
 /// Applies the changes of all preflights in `group` to the `proven` list.
 fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugins {
     let mut merged = proven.clone();
+    // The changed list will get a new directory of links to its releases.
     merged.link_dir = None;
 
     // A preflight may also change other plugins that share a module with its own.

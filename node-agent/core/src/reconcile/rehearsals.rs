@@ -1,7 +1,13 @@
 //! Decides which plugins a preflight rehearses, and when a rehearsal has to give way.
 //!
+//! A *preflight* tests a list of plugins in a temporary Kong. A *rehearsal* extends it: it sends
+//! the same requests through the former and the new release of a plugin, and compares the answers.
+//!
 //! The agent does one thing at a time, and a rehearsal takes seconds. So the *way back* of any
 //! plugin (a rollback, an undo or a downgrade) cancels it, and it runs again afterwards.
+//!
+//! The *spec* is the node's desired state. A plugin gets a new *grant* in it whenever the leader
+//! asks for another change.
 
 use std::collections::BTreeMap;
 
@@ -40,11 +46,14 @@ pub fn select(
         else {
             continue;
         };
-        if !plugins.contains_key(plugin) || wanted.listed.get(plugin) != Some(release) {
+        let is_under_test =
+            plugins.contains_key(plugin) && wanted.listed.get(plugin) == Some(release);
+        if !is_under_test {
             continue;
         }
         if let Some(reason) = find_obstacle(plugin, release, observed) {
-            let report = RehearsalReport::not_rehearsed(0, reason);
+            let configuration_count = 0;
+            let report = RehearsalReport::not_rehearsed(configuration_count, reason);
             rehearsals.reports.insert(plugin.clone(), report);
         } else {
             rehearsals.tasks.insert(plugin.clone(), task.clone());
@@ -116,7 +125,7 @@ pub(super) fn postpone_for_way_back(
     awaiting_reload: &[&PluginPlanner<'_>],
     spec: &NodeSpec,
 ) {
-    // A fetch comes before every preflight anyway.
+    // Only its preflight and its reload count here, because fetches run first anyway.
     let is_way_back_due = actions
         .iter()
         .flat_map(plugins_under_test)

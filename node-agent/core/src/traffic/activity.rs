@@ -3,6 +3,8 @@
 //! Requests are grouped into *bursts*. Traffic is *regular* if the last three bursts came close
 //! enough together for a watch to see one. Such a node stays busy until its next burst is overdue.
 //! Any other node is busy only right after a request.
+//!
+//! A *watch* counts the requests and errors of a new release for up to [`WATCH_MS`].
 
 use std::collections::VecDeque;
 

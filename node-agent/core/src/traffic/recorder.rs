@@ -129,7 +129,7 @@ impl Recorder {
         let has_ample_requests = self
             .watches
             .values()
-            .all(|active| active.watch.requests >= Some(AMPLE_REQUESTS));
+            .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
         match self.pace(now) {
             Pace::Changed if has_ample_requests && !self.has_reloaded => Pace::Compared,
             pace => pace,
@@ -326,12 +326,17 @@ impl Recorder {
         let slice_start = self.draft.timeline.until.min(now);
         self.draft.timeline.push(slice, now);
         if is_reload {
-            // The first slice has no length.
-            let has_length = self.draft.timeline.slices.len() > 1;
-            self.routes
-                .note_reload(if has_length { slice_start } else { now }, now);
+            // The first slice has no length, so it begins now.
+            let has_earlier_slice = self.draft.timeline.slices.len() > 1;
+            let reload_start = if has_earlier_slice { slice_start } else { now };
+            self.routes.note_reload(reload_start, now);
         }
         self.routes.record(&sample.answers, slice_start);
+        self.note_kong_setup(sample);
+    }
+
+    /// Keeps what the sample says about Kong's set-up, such as what cannot be measured there.
+    fn note_kong_setup(&mut self, sample: TrafficSample) {
         self.routes.set_blind_spot(sample.blind_spots.paths.clone());
 
         self.draft.unreadable = sample.unreadable;

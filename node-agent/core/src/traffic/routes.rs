@@ -1,5 +1,12 @@
 //! Counts answers by route, and reports on the routes of each change in progress.
 //!
+//! An *answer* is a response of Kong to a client. Answers arrive in *samples* of Kong's logs. Most
+//! are *fresh*: Kong sent them since the last sample. A *delayed* one may be older, and brings its
+//! own time (`sent_at`).
+//!
+//! For each change, the leader asks for a *watch*, under a key of its choice. The watch's
+//! *selector* says which routes the change affects, and the gateway looks these up in Kong.
+//!
 //! Answers from a *gap* are left out: around a reload, either release may have given them, and
 //! during an outage of the database they say nothing about a release.
 
@@ -27,9 +34,12 @@ const MANY_ROUTES_PAUSE_MS: u64 = 900;
 
 #[derive(Debug, Default)]
 pub struct RouteRecorder {
+    /// The counts of each route over time.
     ledger: RouteLedger,
+    /// A large sample that waits to enter `ledger` together with the next one, which is cheaper.
     backlog: Backlog,
     now: Timestamp,
+    /// Oldest first.
     gaps: VecDeque<Gap>,
     last_request_at: Option<Timestamp>,
 
@@ -53,23 +63,36 @@ struct Gap {
 struct RouteWatch {
     started_at: Timestamp,
     first_reload_at: Option<Timestamp>,
-    /// `None` until the gateway has looked them up.
+    /// The routes, or why they are unknown. `None` until the gateway has looked them up.
     routes: Option<Result<Arc<RouteSet>, String>>,
 }
 
+/// What the node can report about the routes of a watch.
+enum Lookup<'a> {
+    /// The gateway has not looked them up yet.
+    Pending,
+    Unknown {
+        cause: &'a String,
+    },
+    Found(&'a RouteSet),
+}
+
 impl RouteWatch {
+    /// The moment that splits the counts into those before and after the change.
     fn changed_at(&self) -> Timestamp {
         self.first_reload_at.unwrap_or(self.started_at)
     }
 
-    /// The routes, or why they are unknown.
-    fn find_routes<'a>(
-        &'a self,
-        blind_spot: Option<&'a String>,
-    ) -> Option<Result<&'a RouteSet, &'a String>> {
-        blind_spot
-            .map(Err)
-            .or(self.routes.as_ref().map(Result::as_deref))
+    /// A `blind_spot` of the node makes even routes that were found useless.
+    fn find_routes<'a>(&'a self, blind_spot: Option<&'a String>) -> Lookup<'a> {
+        if let Some(cause) = blind_spot {
+            return Lookup::Unknown { cause };
+        }
+        match &self.routes {
+            None => Lookup::Pending,
+            Some(Err(cause)) => Lookup::Unknown { cause },
+            Some(Ok(set)) => Lookup::Found(set),
+        }
     }
 }
 
@@ -79,17 +102,24 @@ impl RouteRecorder {
         self.advance(now);
         self.watches.retain(|key, _| selectors.contains_key(key));
         for key in selectors.keys() {
-            self.watches.entry(key.clone()).or_insert_with(|| {
-                self.backlog.flush(&mut self.ledger);
-                self.ledger.mark_change(now);
-                RouteWatch {
-                    started_at: now,
-                    first_reload_at: None,
-                    routes: None,
-                }
-            });
+            if self.watches.contains_key(key) {
+                continue;
+            }
+            self.mark_change(now);
+            let watch = RouteWatch {
+                started_at: now,
+                first_reload_at: None,
+                routes: None,
+            };
+            self.watches.insert(key.clone(), watch);
         }
         self.selectors = selectors;
+    }
+
+    /// Keeps the answers up to `at` apart from later ones.
+    fn mark_change(&mut self, at: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
+        self.ledger.mark_change(at);
     }
 
     /// The watches whose routes the gateway has to look up.
@@ -128,11 +158,10 @@ impl RouteRecorder {
         self.ledger.advance(now, watched_since);
     }
 
-    /// Notes a reload in the timeline's slice from `start` to `end`. The leader splits each series
-    /// at `start`.
+    /// Notes that Kong has reloaded between `start` and `end`. The leader compares the counts
+    /// before `start` with those after it.
     pub fn note_reload(&mut self, start: Timestamp, end: Timestamp) {
-        self.backlog.flush(&mut self.ledger);
-        self.ledger.mark_change(start);
+        self.mark_change(start);
         self.add_gap(start, end.max(start.plus_ms(RELOAD_GAP_MS)));
         for watch in self.watches.values_mut() {
             if watch.started_at <= end {
@@ -153,6 +182,7 @@ impl RouteRecorder {
         self.add_gap(self.gaps.back().map_or(now, |gap| gap.after), now);
     }
 
+    /// Adds a gap, or widens the last one if the two overlap.
     fn add_gap(&mut self, after: Timestamp, until: Timestamp) {
         match self.gaps.back_mut() {
             Some(last) if after <= last.until => {
@@ -173,23 +203,27 @@ impl RouteRecorder {
     /// Adds the answers of a sample. The gateway has already dropped delayed answers that may lie
     /// on either side of a reload.
     pub fn record(&mut self, answers: &[Answers], previous_sample_at: Timestamp) {
-        let now = self.now;
         for batch in answers {
-            let at = batch.sent_at.unwrap_or(now).min(now);
+            let at = batch.sent_at.unwrap_or(self.now).min(self.now);
             self.note_request(at);
-            if batch
-                .sent_at
-                .is_some_and(|sent_at| !self.overlaps_gap(sent_at, at))
+            // A delayed answer counts at its own time.
+            if let Some(sent_at) = batch.sent_at
+                && !self.overlaps_gap(sent_at, at)
             {
                 self.ledger.record(batch.route, batch.counts, at);
             }
         }
-
-        // A long request or a websocket of an old worker counts when it ends. Without these, a
-        // route would show only its quick denials for a while after a reload.
-        if self.overlaps_gap(previous_sample_at, now) {
-            return;
+        if !self.overlaps_gap(previous_sample_at, self.now) {
+            self.record_fresh(answers);
         }
+    }
+
+    /// Counts the fresh answers at the present time.
+    ///
+    /// They include long requests and websockets of old workers, which count when they end. Without
+    /// these, a route would show only its quick denials for a while after a reload.
+    fn record_fresh(&mut self, answers: &[Answers]) {
+        let now = self.now;
         let fresh = answers
             .iter()
             .filter(|batch| batch.sent_at.is_none())
@@ -228,23 +262,31 @@ impl RouteRecorder {
         if !self.has_watches() {
             return self.report != RouteReport::default();
         }
+        // Compare an outline of each watch: its number of routes, or why they are unknown.
         let present = self.watches.iter().filter_map(|(key, watch)| {
-            let routes = watch.find_routes(self.blind_spot.as_ref())?;
-            Some((key, routes.map(|set| set.route_count)))
+            match watch.find_routes(self.blind_spot.as_ref()) {
+                Lookup::Pending => None,
+                Lookup::Unknown { cause } => Some((key, Err(cause))),
+                Lookup::Found(set) => Some((key, Ok(set.route_count))),
+            }
         });
-        let reported = self.report.watches.iter().map(|(key, routes)| {
-            (
-                key,
-                routes.unknown.as_ref().map_or(Ok(routes.route_count), Err),
-            )
-        });
+        let reported = self
+            .report
+            .watches
+            .iter()
+            .map(|(key, routes)| match &routes.unknown {
+                Some(cause) => (key, Err(cause)),
+                None => (key, Ok(routes.route_count)),
+            });
         present.ne(reported)
     }
 
+    /// Whether the last report was so costly that only an urgent one should get new figures.
     pub fn is_paused(&self, now: Timestamp) -> bool {
         now < self.paused_until
     }
 
+    /// Builds the report anew from the counts.
     pub fn update_report(&mut self, now: Timestamp) {
         self.backlog.flush(&mut self.ledger);
         let changes = self
@@ -262,14 +304,16 @@ impl RouteRecorder {
         }
         for (key, watch) in &self.watches {
             let routes = match watch.find_routes(self.blind_spot.as_ref()) {
-                None => continue,
-                Some(Err(cause)) => WatchedRoutes {
+                Lookup::Pending => continue,
+                Lookup::Unknown { cause } => WatchedRoutes {
                     unknown: Some(cause.clone()),
                     ..WatchedRoutes::default()
                 },
-                Some(Ok(set)) => self.ledger.report(set, watch.changed_at()),
+                Lookup::Found(set) => self.ledger.report(set, watch.changed_at()),
             };
-            if routes.omits_routes && routes.route_count as usize > MANY_ROUTES {
+            // If not all routes fit into the report, the ledger has ranked them to choose some.
+            let has_ranked_many = routes.omits_routes && routes.route_count as usize > MANY_ROUTES;
+            if has_ranked_many {
                 self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
             }
             self.report.watches.insert(key.clone(), routes);

@@ -4,7 +4,8 @@
 //! knows that a plugin wanted the network, whatever its language, and even if it logs nothing.
 //! Without an answering process, the call fails too.
 //!
-//! `seccompiler` cannot ask, and libseccomp would be a dependency at run time.
+//! The filter is written by hand: the crate `seccompiler` lacks these *user notifications*, and
+//! libseccomp would be a dependency at run time.
 #![expect(unsafe_code, reason = "rustix has no calls for seccomp")]
 
 use std::io::{self, PipeReader};
@@ -29,6 +30,7 @@ const ASK: u32 = libc::SECCOMP_RET_USER_NOTIF;
 const DENY: u32 = libc::SECCOMP_RET_ERRNO | libc::EACCES as u32;
 
 pub struct SocketFilter {
+    /// Delivers the kernel's notifications, and takes the answers.
     questions: OwnedFd,
 }
 
@@ -79,7 +81,8 @@ impl SocketFilter {
         }
     }
 
-    /// Both calls fail only if the asking process was interrupted, and then needs no answer.
+    /// Receives one question, and answers it with `EACCES`. Either step fails only if the asking
+    /// process was interrupted, and then needs no answer.
     fn refuse_next(&self, count: impl FnOnce()) {
         let questions = self.questions.as_raw_fd();
         // SAFETY: The structure has only integers, and the kernel demands zeros.
@@ -101,6 +104,7 @@ impl SocketFilter {
     }
 }
 
+/// Builds the filter, a BPF program. Each comparison tests the value that was loaded last.
 fn compile(architecture: u32) -> Vec<sock_filter> {
     [
         load(offset_of!(seccomp_data, arch)),
@@ -120,6 +124,7 @@ fn compile(architecture: u32) -> Vec<sock_filter> {
     .concat()
 }
 
+/// Loads a field of the system call's `seccomp_data`.
 fn load(offset: usize) -> Vec<sock_filter> {
     vec![instruction(
         libc::BPF_LD | libc::BPF_W | libc::BPF_ABS,

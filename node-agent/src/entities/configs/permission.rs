@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_agent_core::config_task;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::spec::Failure;
@@ -21,7 +22,7 @@ pub struct WritePermission<'a> {
 
 impl WritePermission<'_> {
     pub fn covers(&self, id: &str) -> bool {
-        kctl_agent_core::config_task::may_write(self.task, self.changed_ids, id)
+        config_task::may_write(self.task, self.changed_ids, id)
             || self.ids_with_new_fields.contains(id)
     }
 }

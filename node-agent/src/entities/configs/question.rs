@@ -3,6 +3,11 @@
 //!
 //! A question is *blind* if its caller may not see secrets. Its answer must not reveal whether a
 //! guessed value equals a secret.
+//!
+//! An *entry* is one configuration that the question requests. A question may also bring
+//! *assumptions*: the schemas of coming releases, and objects such as routes that will exist by the
+//! time of the change. The comparison pretends that Kong has them already. The answer's *forecast*
+//! says how that assumed Kong differs from the real one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +17,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{Answer, Question};
+use kctl_kong_config::exchange::{Answer, Forecast, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::ScopeKind;
@@ -69,7 +74,7 @@ impl Questions {
                 )
             })??;
         let time_limit = question.time_limit();
-        // A Kong that does not answer fails a single request long before.
+        // Each request to Kong has a much shorter limit. So this one means slow, not unreachable.
         timeout(time_limit, self.compute_answer(question))
             .await
             .map_err(|_| {
@@ -100,14 +105,8 @@ impl Questions {
             .assumptions
             .apply_to(&mut kong, &question.secrets, question.blind);
         let unchecked_entries = find_entries_to_leave_unchecked(&question);
-        // A Kong without a database may keep its configurations in a declarative file. The check of
-        // that file covers all entries at once, so it cannot skip any. A listing changes nothing.
-        let is_listing = question.list.is_some();
-        let checks_declarative_file = question.in_files
-            && !is_listing
-            && unchecked_entries.is_empty()
-            && question.assumptions.schemas.is_empty()
-            && forecast.awaited.is_empty();
+        let checks_declarative_file =
+            should_check_declarative_file(&question, &forecast, &unchecked_entries);
 
         let needs_validation = !question.is_validated;
         let mut answer = question.answer(&kong);
@@ -119,7 +118,9 @@ impl Questions {
             kong.digest
         };
 
-        if !answer.comparison.problems.is_empty() || answer.comparison.changes.is_empty() {
+        // Only changes that have passed kctl's own checks go on to Kong's.
+        let is_rejected = !answer.comparison.problems.is_empty();
+        if is_rejected || answer.comparison.changes.is_empty() {
             return Ok(answer);
         }
 
@@ -128,9 +129,8 @@ impl Questions {
                 return Ok(());
             }
             let plugins_to_remove = BTreeSet::new();
-            let edit = answer.set.build_edit(&kong, &plugins_to_remove, |id| {
-                !answer.unusable.contains(id)
-            });
+            let is_usable = |id: &str| !answer.unusable.contains(id);
+            let edit = answer.set.build_edit(&kong, &plugins_to_remove, is_usable);
             self.gateway.check_can_declare(&edit).await
         };
         let validation = async {
@@ -153,19 +153,8 @@ impl Questions {
         schemas: &BTreeMap<String, Schema>,
         unchecked_entries: &BTreeSet<usize>,
     ) -> Result<Vec<EntryProblem>, Failure> {
-        let mut alike: BTreeMap<String, (&PackedJson, Vec<usize>)> = BTreeMap::new();
-        for change in &comparison.changes {
-            if let Some(entry) = change
-                .entry
-                .filter(|entry| !unchecked_entries.contains(entry))
-                && let Some(body) = &change.body
-            {
-                let (_, entries) = alike.entry(without_ids(body)).or_insert((body, Vec::new()));
-                entries.push(entry);
-            }
-        }
         let mut validations = Vec::new();
-        for (body, entries) in alike.into_values() {
+        for Validation { body, entries } in plan_validations(comparison, unchecked_entries) {
             validations.push(async move {
                 self.validate_body(&entries, &body.to_value(), schemas)
                     .await
@@ -205,6 +194,53 @@ impl Questions {
     }
 }
 
+/// Whether to check that the changes can go into the declarative file of a Kong without a database.
+///
+/// The real Kong checks the whole file at once. So it can neither skip an entry, nor know a schema
+/// or an object that the question only assumes.
+fn should_check_declarative_file(
+    question: &Question,
+    forecast: &Forecast,
+    unchecked_entries: &BTreeSet<usize>,
+) -> bool {
+    let is_listing = question.list.is_some();
+    let would_edit_file = question.in_files && !is_listing;
+
+    let assumes_schemas = !question.assumptions.schemas.is_empty();
+    let assumes_missing_objects = !forecast.awaited.is_empty();
+    let differs_from_real_kong = assumes_schemas || assumes_missing_objects;
+
+    would_edit_file && !differs_from_real_kong && unchecked_entries.is_empty()
+}
+
+/// One request to Kong's validator.
+struct Validation<'a> {
+    body: &'a PackedJson,
+    /// The indices of the entries that share its verdict.
+    entries: Vec<usize>,
+}
+
+/// Plans one validation for each group of changes that differ only in their ids.
+fn plan_validations<'a>(
+    comparison: &'a Comparison,
+    unchecked_entries: &BTreeSet<usize>,
+) -> Vec<Validation<'a>> {
+    let mut by_content: BTreeMap<String, Validation<'a>> = BTreeMap::new();
+    for change in &comparison.changes {
+        if let Some(entry) = change.entry
+            && !unchecked_entries.contains(&entry)
+            && let Some(body) = &change.body
+        {
+            let validation = by_content.entry(without_ids(body)).or_insert(Validation {
+                body,
+                entries: Vec::new(),
+            });
+            validation.entries.push(entry);
+        }
+    }
+    by_content.into_values().collect()
+}
+
 /// Kong's validator looks no id up, so bodies that are equal in this form get the same verdict.
 fn without_ids(body: &PackedJson) -> String {
     let mut fields = body.unpack();
@@ -220,7 +256,7 @@ fn without_ids(body: &PackedJson) -> String {
     Value::Object(fields).to_string()
 }
 
-/// The indices of the requested configurations (*entries*) that Kong cannot or must not check.
+/// The indices of the entries that Kong cannot or must not check.
 ///
 /// An entry may have a mask in place of a secret, which stands for the stored value. Kong's verdict
 /// can depend on that value, so the answer to a blind question must not include it.

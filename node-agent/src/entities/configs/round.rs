@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_agent_core::config_task::FinishedTask;
+use kctl_agent_core::config_task::{FinishedTask, must_confirm_task, remaining_task};
 use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::declarative::Edit;
@@ -145,8 +145,7 @@ impl ConfigWorker {
 
         self.fetch_set_unless_cached(task).await?;
         // This is `task`, except that `write` is off once the revision is in Kong.
-        let remaining =
-            kctl_agent_core::config_task::remaining_task(task, self.finished_task.as_ref());
+        let remaining = remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
             self.mark_revision_applied(&remaining, report);
         }
@@ -184,7 +183,9 @@ impl ConfigWorker {
         if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff, &remaining, set);
         }
-        if outcome == RoundOutcome::Wrote && remaining.write && self.read_back(&diff).await {
+        // A revision that Kong shows right after the write is finished without another round.
+        let has_written_revision = outcome == RoundOutcome::Wrote && remaining.write;
+        if has_written_revision && self.has_kong_loaded_edit(&diff).await {
             diff.changes.clear();
             report.pending = 0;
             self.finished_task = Some(FinishedTask {
@@ -205,7 +206,7 @@ impl ConfigWorker {
 
     /// Checks a small edit of the declarative file entity by entity, so that the user need not wait
     /// for the next comparison. Returns true only if Kong has every change.
-    async fn read_back(&self, diff: &RoundDiff) -> bool {
+    async fn has_kong_loaded_edit(&self, diff: &RoundDiff) -> bool {
         let Some(edit) = &diff.edit else {
             return false;
         };
@@ -215,9 +216,9 @@ impl ConfigWorker {
         }
         for change in &diff.due {
             let entity = self.gateway.read_entity(&change.id).await;
-            if !entity
-                .is_some_and(|entity| change.is_made_in(&entity, edit.schemas.get(&change.plugin)))
-            {
+            let schema = edit.schemas.get(&change.plugin);
+            let is_made = entity.is_some_and(|entity| change.is_made_in(&entity, schema));
+            if !is_made {
                 return false;
             }
         }
@@ -296,7 +297,7 @@ impl ConfigWorker {
         // Open the window first. If the lease lapses at any time after the leader's confirmation,
         // the window then stops the remaining writes.
         let window = WriteWindow::new(&self.lease);
-        if kctl_agent_core::config_task::must_confirm_task(changes_entities || edit.is_some()) {
+        if must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
 

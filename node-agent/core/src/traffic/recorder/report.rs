@@ -3,6 +3,9 @@
 //!
 //! Counts change with every request, so they are reported at intervals. Any other change, such as
 //! a new kind of error or a failed test request, is reported at once.
+//!
+//! A *watch* has the counts since Kong began to run a new release. The figures by route are costly
+//! if there are many routes, so their updates are then *paused* for every second report.
 
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::SLICE_MS;
@@ -28,6 +31,7 @@ impl Recorder {
     pub fn update_report(&mut self, now: Timestamp) -> bool {
         self.errors.expire(now);
         self.logged.expire(now);
+        // Of the errors that plugins log themselves, keep only those that still occur.
         self.logged.retain(|line| line.ongoing.is_some());
 
         self.is_report_urgent |= self.routes.has_news();
@@ -81,9 +85,10 @@ impl Recorder {
             || self.routes.is_awaited(now)
             || last.errors != report.errors
             || last.watches != report.watches;
-        self.is_report_urgent
-            || (has_new_counts && has_interval_passed)
-            || without_counts(last) != without_counts(report)
+        if self.is_report_urgent || (has_new_counts && has_interval_passed) {
+            return true;
+        }
+        without_counts(last) != without_counts(report)
     }
 }
 

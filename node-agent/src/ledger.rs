@@ -6,7 +6,6 @@
 //! The *nonce* in it is the random id of this installation of the agent. The ledger also numbers
 //! the *link directories*, each of which has links to the files of one list of plugins.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,10 +16,9 @@ use kctl_host::{durable, guarded};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::nonce;
-use kctl_shared::spec::{NodeSpec, ReleaseRef};
+use kctl_shared::spec::NodeSpec;
 
 use crate::config::Config;
 
@@ -256,8 +254,11 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use kctl_shared::level::Level;
     use kctl_shared::operation_id::OperationId;
-    use kctl_shared::spec::{EntityTask, PluginSpec};
+    use kctl_shared::spec::{EntityTask, PluginSpec, ReleaseRef};
 
     use super::*;
 

@@ -28,4 +28,5 @@ pub mod status;
 pub mod takeovers;
 #[cfg(test)]
 mod test_spec;
+pub mod traffic;
 pub mod wanted;

@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::durable;
-pub(crate) use crate::durable::make_directories as make_dirs;
+pub use crate::durable::make_directories as make_dirs;
 
 /// Turns an I/O error into a failure. `what` begins the message, such as "cannot write".
 pub fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {

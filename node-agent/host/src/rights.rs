@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use crate::regular_file;
-pub(crate) use accounts::find_group;
+pub use accounts::find_group;
 
 /// The credentials against which the kernel checks a process's access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -235,18 +235,17 @@ impl FetchedSources {
     /// Adds one plugin as a root: the dependencies of its rockspec and of the libraries beside it.
     fn add_root(&self, plugin: &Source, input: &mut SolverInput) {
         // Errors of the source are ignored here, because packing reports them.
-        let (loaded, needs_build) = match plugin.load_options() {
-            Ok(options) => match plugin.load(&options) {
-                Ok(loaded) => (Some(loaded), false),
-                Err(error) => (None, error.code == Code::ROCKSPEC_BUILD_TYPE),
-            },
-            Err(_invalid_name) => (None, false),
-        };
+        let loaded = plugin
+            .load_options()
+            .and_then(|options| plugin.load(&options));
+        let needs_build = loaded
+            .as_ref()
+            .is_err_and(|error| error.code == Code::ROCKSPEC_BUILD_TYPE);
 
         let mut label = plugin.path.display().to_string();
         let mut dependencies = Vec::new();
         input.has_modules |= needs_build || !plugin.dependencies.is_empty();
-        if let Some(loaded) = loaded {
+        if let Ok(loaded) = loaded {
             label = format!("{} {}", loaded.package.plugin, loaded.package.version);
             dependencies = loaded.dependencies;
             input.add_package(plugin, loaded.package, &label);

@@ -126,12 +126,12 @@ fn edit(printer: &Printer, verb: &str, edit: &ConfEditArgs, change: ConfChange) 
 
     warn(&output.warnings);
     printer.print_value(&output, &output.conf, || {
-        let what = match (output.changed, output.written) {
-            (false, _) => "needs no change",
-            (true, true) => {
-                "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
-            }
-            (true, false) => "would be edited (nothing was written)",
+        let what = if output.written {
+            "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
+        } else if output.changed {
+            "would be edited (nothing was written)"
+        } else {
+            "needs no change"
         };
         format!(
             "{}✔ {} {what}\n",

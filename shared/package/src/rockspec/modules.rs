@@ -111,19 +111,7 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
 
     let file = match files.as_slice() {
         [file] if file.ends_with(".lua") => *file,
-        [file] if file.ends_with(".so") => {
-            // LuaRocks takes only the directory from the key.
-            let key = match key {
-                Key::Name(name) => name.replace('.', "/"),
-                Key::Index(_) => String::new(),
-            };
-            let folder = key.strip_suffix(path::file_name(&key)).unwrap_or_default();
-            spec.libraries.push((
-                format!("{folder}{}", path::file_name(file)),
-                (*file).to_owned(),
-            ));
-            return;
-        }
+        [file] if file.ends_with(".so") => return add_library(spec, key, file),
         // No Lua module: the sources of a C module, or data.
         files => {
             if let Key::Name(name) = key
@@ -152,6 +140,19 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
     // An entry for a platform replaces the general one.
     spec.modules.retain(|(name, _)| *name != module);
     spec.modules.push((module, file.to_owned()));
+}
+
+/// LuaRocks takes only the directory from the key: `["a.b"] = "lib/c.so"` installs `a/c.so`.
+fn add_library(spec: &mut Rockspec, key: &Key, file: &str) {
+    let module_path = match key {
+        Key::Name(name) => name.replace('.', "/"),
+        Key::Index(_) => String::new(),
+    };
+    let folder = module_path
+        .strip_suffix(path::file_name(&module_path))
+        .unwrap_or_default();
+    let installed_path = format!("{folder}{}", path::file_name(file));
+    spec.libraries.push((installed_path, file.to_owned()));
 }
 
 /// `kong.plugins.x.a` for `kong/plugins/x/a.lua` and `kong/plugins/x/a/init.lua`.

@@ -11,6 +11,8 @@
 #![deny(clippy::disallowed_methods)]
 
 pub mod compare;
+pub mod entities;
+mod matching;
 pub mod plan;
 pub mod planner;
 pub mod route_table;

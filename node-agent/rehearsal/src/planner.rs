@@ -11,22 +11,14 @@
 
 mod bundled;
 mod catalog;
-pub(crate) mod condition;
 mod credentials;
 mod document;
-pub(crate) mod draft;
-mod expression;
 mod gaps;
 mod lookup;
-pub(crate) mod pattern;
 mod places;
 mod probes;
-pub(crate) mod route;
 mod routing;
-pub(crate) mod row;
 mod samples;
-mod source;
-pub(crate) mod store;
 mod variety;
 
 use std::collections::BTreeMap;
@@ -35,6 +27,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::RehearsalTask;
 use kctl_shared::spec::Failure;
 
+use crate::entities::Source;
 use crate::plan::{Coverage, Origin, Plan, Request, Sample};
 use catalog::Catalog;
 use document::Contents;
@@ -42,8 +35,6 @@ use gaps::{Gaps, Reason};
 use lookup::Lookup;
 
 pub use samples::MAX_SAMPLES;
-pub use source::{Kind, Query, Source, Visitor};
-pub use store::Store;
 
 pub type Tasks = BTreeMap<PluginName, RehearsalTask>;
 

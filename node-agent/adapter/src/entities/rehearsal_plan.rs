@@ -1,8 +1,9 @@
 //! Gives the planner of a rehearsal the node's entities, wherever the node keeps them.
 
 use kctl_kong::conf::kong_env::KongEnv;
+use kctl_rehearsal::entities::{Kind, Store};
 use kctl_rehearsal::plan::Plan;
-use kctl_rehearsal::planner::{self, Kind, Store, Tasks};
+use kctl_rehearsal::planner::{self, Tasks};
 use kctl_shared::spec::Failure;
 
 use crate::Kong;

@@ -5,7 +5,7 @@ use kctl_host::blocking::run_blocking;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::{config_cache, declarative_plugins};
 use kctl_kong_config::declarative;
-use kctl_rehearsal::planner::{Kind, Store};
+use kctl_rehearsal::entities::{Kind, Store};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
 

@@ -1,7 +1,7 @@
 //! Lets the planner of a rehearsal read the entities of one workspace.
 
 use async_trait::async_trait;
-use kctl_rehearsal::planner::{Kind, Query, Source, Visitor};
+use kctl_rehearsal::entities::{Kind, Query, Source, Visitor};
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
@@ -10,7 +10,8 @@ use super::{AdminApi, IfMissing, PAGE_SIZE, percent_encode, workspace_path};
 /// For scans that usually end within their first rows.
 const SMALL_PAGE_SIZE: usize = 100;
 
-pub(crate) struct Workspace<'a> {
+#[derive(Debug)]
+pub struct Workspace<'a> {
     api: &'a AdminApi,
     /// The prefix of its paths.
     path: String,

@@ -11,8 +11,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
-use super::source::{Kind, Query, Source, read_all, stop_if};
-use super::{Tasks, bundled, row};
+use super::{Tasks, bundled};
+use crate::entities::row;
+use crate::entities::{Kind, Query, Source, read_all, stop_if};
 
 /// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
 const MAX_BYTES: usize = 64 << 20;

@@ -8,12 +8,12 @@ use kctl_shared::probe::Probe;
 use serde_json::Value;
 
 use super::catalog::Config;
-use super::draft::{Draft, Field};
 use super::gaps::Reason;
 use super::lookup::Lookup;
-use super::route::Route;
-use super::row;
-use super::source::{Kind, Query, stop_if};
+use crate::entities::row;
+use crate::entities::{Kind, Query, stop_if};
+use crate::matching::draft::{Draft, Field};
+use crate::matching::route::Route;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Config};
 use super::lookup::{Lookup, concurrently};
-use super::route::Route;
-use super::row;
-use super::source::{Kind, Query, read_all};
+use crate::entities::row;
+use crate::entities::{Kind, Query, read_all};
+use crate::matching::route::Route;
 use crate::plan;
 
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a

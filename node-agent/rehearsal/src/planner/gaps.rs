@@ -6,12 +6,13 @@ use kctl_kong_config::Scope;
 use kctl_shared::rehearsal::Gap;
 use kctl_shared::spec::Failure;
 
+use super::MAX_SAMPLES;
 use super::catalog::Config;
 use super::credentials::MAX_SCANNED_KEYS;
 use super::lookup::Lookup;
 use super::probes::MAX_ROUTES_OF_PROBE;
-use super::source::Kind;
-use super::{MAX_SAMPLES, row};
+use crate::entities::Kind;
+use crate::entities::row;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {

@@ -11,9 +11,10 @@ use serde_json::Value;
 
 use super::catalog::{Catalog, Config};
 use super::gaps::Reason;
-use super::route::Route;
-use super::source::{Kind, Query, Source, stop_if};
-use super::{places, row};
+use super::places;
+use crate::entities::row;
+use crate::entities::{Kind, Query, Source, stop_if};
+use crate::matching::route::Route;
 
 /// The workers that answer lookups also serve clients.
 const CONCURRENT_LOOKUPS: usize = 8;

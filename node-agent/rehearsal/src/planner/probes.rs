@@ -6,14 +6,14 @@ use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Failure;
 
-use super::condition::Match;
 use super::credentials;
 use super::document::Contents;
-use super::draft::Draft;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{Lookup, concurrently};
-use super::route::Route;
-use super::source::{Kind, Query};
+use crate::entities::{Kind, Query};
+use crate::matching::condition::Match;
+use crate::matching::draft::Draft;
+use crate::matching::route::Route;
 use crate::plan::{Origin, Request};
 
 /// Keeps the document small if only Kong can evaluate the gateway's routes.

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_kong_config::compare::named_id;
 use serde_json::{Map, json};
 
-use super::condition::{Condition, Match};
-use super::draft::Draft;
-use super::route::{MATCHERS, Route};
-use super::row;
+use crate::entities::row;
+use crate::matching::condition::{Condition, Match};
+use crate::matching::draft::Draft;
+use crate::matching::route::{MATCHERS, Route};
 use crate::plan::Request;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];

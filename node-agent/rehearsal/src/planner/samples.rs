@@ -9,8 +9,8 @@ use super::catalog::{Catalog, Config};
 use super::gaps::{Gaps, Reason};
 use super::lookup::{Lookup, concurrently};
 use super::places::{self, Place};
-use super::route::Route;
 use super::variety::{self, Group};
+use crate::matching::route::Route;
 
 /// The most samples of one plugin. Each costs a few lookups, and two requests in every run.
 pub const MAX_SAMPLES: usize = 50;

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::entities::Store;
 
 fn plan_workspaces(files: &[Value], probes: &[Probe]) -> Plan {
     let task = RehearsalTask {

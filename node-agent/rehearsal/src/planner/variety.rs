@@ -11,7 +11,7 @@ use kctl_kong_config::scope::ScopeKind;
 use serde_json::Value;
 
 use super::catalog::Config;
-use super::row;
+use crate::entities::row;
 
 /// A field with more values than this probably selects no code path.
 const MAX_MODES: usize = 12;

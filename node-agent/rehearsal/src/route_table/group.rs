@@ -14,7 +14,7 @@ use super::inventory::{ParsedRoute, RankedRule};
 use super::rank::Rank;
 use super::rule::Methods;
 use super::{Request, combine, hash};
-use crate::planner::condition::{Match, Test};
+use crate::matching::condition::{Match, Test};
 
 /// The sorted positions of the routes of each cohort that has several.
 pub type Cohorts = BTreeMap<RouteKey, Vec<usize>>;

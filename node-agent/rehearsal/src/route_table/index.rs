@@ -11,8 +11,8 @@ use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use super::group::Group;
-use crate::planner::condition::Test;
-use crate::planner::pattern::Literals;
+use crate::matching::condition::Test;
+use crate::matching::pattern::Literals;
 
 /// Up to this many groups stay filed under the same start.
 const MAX_ALIKE: usize = 4;

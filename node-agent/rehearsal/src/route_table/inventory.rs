@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use super::rank::{LIST_MATCHERS, Rank};
 use super::rule::{self, Rule};
 use super::{combine, hash};
-use crate::planner::route::Route;
-use crate::planner::store::mark_regex_paths;
-use crate::planner::{Kind, Query, Source, row};
+use crate::entities::store::mark_regex_paths;
+use crate::entities::{Kind, Query, Source, row};
+use crate::matching::route::Route;
 
 /// The differences between Kongs that decide whether a route matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use super::rule::Rule;
-use crate::planner::condition::Test;
-use crate::planner::draft::split_port;
-use crate::planner::route::Route;
-use crate::planner::row;
+use crate::entities::row;
+use crate::matching::condition::Test;
+use crate::matching::draft::split_port;
+use crate::matching::route::Route;
 
 /// The kinds of matchers that are lists. Headers are the only other kind.
 pub const LIST_MATCHERS: [&str; 6] = [

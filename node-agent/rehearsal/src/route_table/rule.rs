@@ -1,7 +1,7 @@
 //! Reduces a route's condition to *rules*: alternatives that test only what a log can show.
 
-use crate::planner::condition::{Case, Condition, Match, Test};
-use crate::planner::draft::Field;
+use crate::matching::condition::{Case, Condition, Match, Test};
+use crate::matching::draft::Field;
 
 /// Nested alternatives multiply. Beyond this number, a part of the condition counts as unknown.
 const MAX_RULES: usize = 1_024;

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::inventory::{Entry, Identity};
 use super::{RouteTable, combine};
-use crate::planner::{Kind, Query, Source, row};
+use crate::entities::{Kind, Query, Source, row};
 
 const STREAM_PROTOCOLS: [&str; 4] = ["tcp", "tls", "udp", "tls_passthrough"];
 

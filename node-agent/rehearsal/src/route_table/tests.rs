@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::planner::Store;
+use crate::entities::Store;
 
 fn open(workspaces: &[Value]) -> Vec<Store> {
     let open_one = |file: &Value| {

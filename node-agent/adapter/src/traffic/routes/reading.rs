@@ -9,7 +9,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::installation;
 use kctl_kong::logs::{access_log, log_file};
-use kctl_rehearsal::planner::{Kind, Source};
+use kctl_rehearsal::entities::{Kind, Source};
 use kctl_rehearsal::route_table::{Inventory, PluginScopes, RouteTable, Router};
 use kctl_shared::codes::Code;
 use kctl_shared::routes::RouteWatches;

@@ -5,8 +5,9 @@ use serde_json::{Map, Value, json};
 
 use super::condition::{Case, Condition, Test};
 use super::draft::{Draft, Field, split_port};
+use super::expression;
 use super::pattern::Pattern;
-use super::{expression, row};
+use crate::entities::row;
 
 /// The fields by which a route without an expression matches HTTP requests.
 pub const MATCHERS: [&str; 4] = ["methods", "hosts", "headers", "paths"];

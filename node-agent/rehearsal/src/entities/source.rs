@@ -95,7 +95,7 @@ pub trait Source: Sync {
     }
 }
 
-pub(super) async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
+pub(crate) async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
     let mut rows = Vec::new();
     let mut collect = |row| {
         rows.push(row);
@@ -105,7 +105,7 @@ pub(super) async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Ve
     Ok(rows)
 }
 
-pub(super) fn stop_if(is_done: bool) -> ControlFlow<()> {
+pub(crate) fn stop_if(is_done: bool) -> ControlFlow<()> {
     if is_done {
         ControlFlow::Break(())
     } else {

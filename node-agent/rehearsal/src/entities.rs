@@ -1,0 +1,10 @@
+//! Reads Kong's entities, wherever a node has them. A *row* is the JSON of one entity, as the Admin
+//! API shows it.
+
+pub(crate) mod row;
+mod source;
+pub(crate) mod store;
+
+pub use source::{Kind, Query, Source, Visitor};
+pub(crate) use source::{read_all, stop_if};
+pub use store::Store;

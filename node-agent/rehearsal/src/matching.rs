@@ -1,0 +1,10 @@
+//! A model of how Kong's routes match requests. The planner invents requests with it, and the route
+//! table finds the route of a logged request.
+//!
+//! Kong has three routers, which differ in details. Where they do, the model answers "maybe".
+
+pub mod condition;
+pub mod draft;
+mod expression;
+pub mod pattern;
+pub mod route;

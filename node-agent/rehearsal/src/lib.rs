@@ -1,13 +1,17 @@
 //! Plans and judges a *rehearsal*, which sends the same requests through the former and the new
-//! release of a plugin. Pure; the agent's `gateway/scratch/rehearsal.rs` runs the Kongs.
+//! release of a plugin. The crate is pure; the agent starts the Kongs and sends the requests.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`planner`] | Chooses routes and requests from Kong's entities |
+//! | [`entities`] | Reads Kong's routes, consumers and plugin configurations |
+//! | [`planner`] | Chooses routes and requests from these entities |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
 //! | [`compare`] | Turns the runs of both releases into a report |
-//! | [`route_table`] | Attributes real requests to routes, with the planner's model of them |
+//! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
+//! | `matching` | The model of Kong's routers, for the planner and the route table |
+//!
+//! May use: `kctl-shared`, `kctl-kong-config`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod compare;

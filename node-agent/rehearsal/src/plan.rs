@@ -1,5 +1,8 @@
 //! What a rehearsal loads into its Kongs, and which requests it sends. A plan holds secrets, and
 //! never leaves the node.
+//!
+//! There are two kinds of request: kctl *generates* some for each distinct configuration of a
+//! plugin, and the user may add *probes* with `--probe`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +33,10 @@ pub struct Route {
     pub plugins: BTreeSet<String>,
 }
 
-/// The configurations of one plugin.
+/// How many configurations one plugin has, and which of them the plan leaves out.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The enabled ones.
+    /// The number of its enabled configurations.
     pub configurations: u32,
     /// Why some configurations or probes have no request.
     pub gaps: Vec<Gap>,
@@ -52,12 +55,21 @@ pub struct Request {
 }
 
 impl Request {
-    /// The consumer for whom Kong takes it without a credential.
-    pub fn consumer_id(&self) -> Option<&str> {
+    /// The configuration that a generated request tests; `None` for a probe.
+    pub fn sample(&self) -> Option<&Sample> {
         match &self.origin {
-            Origin::Generated(sample) => sample.consumer_id.as_deref(),
+            Origin::Generated(sample) => Some(sample),
             Origin::Probe => None,
         }
+    }
+
+    pub fn is_probe(&self) -> bool {
+        self.origin == Origin::Probe
+    }
+
+    /// The consumer as whom the rehearsal authenticates the request, without any credential.
+    pub fn consumer_id(&self) -> Option<&str> {
+        self.sample()?.consumer_id.as_deref()
     }
 }
 
@@ -69,12 +81,13 @@ pub enum Origin {
     Probe,
 }
 
-/// One distinct configuration, on the route that stands for it.
+/// One distinct configuration of a plugin, with a route on which Kong uses it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sample {
     pub route_id: String,
     /// For the configuration of a consumer. Kong treats the request as that consumer's.
     pub consumer_id: Option<String>,
-    /// How many of the plugin's configurations it stands for. Each counts for one sample only.
+    /// How many equal configurations it stands for. If they have several samples, the first has
+    /// that number and the others have 0.
     pub configurations: u32,
 }

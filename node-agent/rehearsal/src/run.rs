@@ -1,5 +1,8 @@
 //! What one Kong did with the requests of a rehearsal. A run holds secrets, and never leaves the
 //! node.
+//!
+//! A [`Run`] has an [`Exchange`] for each time that a request was sent, and an exchange has a
+//! [`Call`] for each handler of a plugin that ran.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +47,8 @@ pub struct Exchange {
     pub bypass: Option<Box<Bypass>>,
 }
 
-/// The same request again, without the other plugins that answered it.
+/// The same request again, with the plugins turned off that answered before the tested one could
+/// run. So a request without credentials can still reach a plugin behind `key-auth`.
 #[derive(Clone, Debug)]
 pub struct Bypass {
     pub skipped: BTreeSet<String>,
@@ -143,7 +147,7 @@ impl Run {
 }
 
 impl Exchange {
-    /// The request without the other plugins that answered it, if any did.
+    /// The exchange of the [`Bypass`], or this one if it has no bypass.
     pub fn bypassed(&self) -> &Self {
         self.bypass.as_ref().map_or(self, |bypass| &bypass.exchange)
     }

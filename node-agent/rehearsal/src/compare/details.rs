@@ -1,54 +1,15 @@
-//! Compares the headers, bodies and upstreams of exchanges that have the same outcome. Any value may
-//! be secret, so a change has only names.
+//! Compares the *details* of a request that ends alike with both releases: its headers, bodies and
+//! upstream. Any value may be secret, so a change names the detail and never quotes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_shared::rehearsal::{DifferenceKind, Severity};
-use serde_json::Value;
 
-use super::Upgrade;
-use super::outcome::Outcome;
-use super::report::Change;
-use super::requests::Pair;
-use crate::run::{Answer, Exchange, Message};
+use super::findings::Change;
+use super::parts::{self, Detail, Details, Part, Receiver};
+use super::upgrade::{Round, Upgrade};
 
-/// These follow from the body or the clock. Two runs may have them equal by chance.
-const IGNORED_HEADERS: [&str; 6] = [
-    "content-length",
-    "date",
-    "transfer-encoding",
-    "x-kong-proxy-latency",
-    "x-kong-response-latency",
-    "x-kong-upstream-latency",
-];
-
-/// The values of an exchange.
-pub(super) type Details = BTreeMap<Detail, String>;
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Detail {
-    receiver: Receiver,
-    part: Part,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Receiver {
-    Client,
-    Upstream,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
-    Address,
-    Method,
-    Path,
-    QueryArgument(String),
-    Header(String),
-    /// A value of a JSON body, by its path, or else the whole body. So a request id in a body does
-    /// not hide the rest.
-    Body(String),
-}
-
+/// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edit {
     Added,
@@ -56,54 +17,78 @@ enum Edit {
     Changed,
 }
 
-/// The changes that all rounds show.
-pub(super) fn compare(upgrade: &Upgrade<'_>, rounds: &[Pair<'_>]) -> Vec<Change> {
-    let outcome = |exchange| Outcome::of(exchange, upgrade.plugin);
-    let changes = rounds
+/// Returns the changes that show in every round, that is, each time that the request was sent.
+pub(super) fn compare(upgrade: &Upgrade<'_>, rounds: &[Round<'_>]) -> Vec<Change> {
+    let common_changes = rounds
         .iter()
-        .filter(|pair| outcome(pair.former) == outcome(pair.new))
-        .map(|pair| compare_round(upgrade, *pair))
-        .reduce(|earlier, later| &earlier & &later);
-    changes.into_iter().flatten().collect()
+        .filter(|round| upgrade.outcome_of(round.former) == upgrade.outcome_of(round.new))
+        .map(|round| compare_round(upgrade, *round))
+        .reduce(|earlier, later| earlier.intersection(&later).cloned().collect());
+    Vec::from_iter(common_changes.unwrap_or_default())
 }
 
-fn compare_round(upgrade: &Upgrade<'_>, pair: Pair<'_>) -> BTreeSet<Change> {
-    let former = of(pair.former);
-    let new = of(pair.new);
+fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> BTreeSet<Change> {
+    let former = parts::split(round.former);
+    let new = parts::split(round.new);
     let mut changes = BTreeSet::new();
     for detail in former.keys().chain(new.keys()) {
-        let edit = match (former.get(detail), new.get(detail)) {
-            _ if upgrade.noise.presence.contains(detail) => continue,
-            (None, _) => Edit::Added,
-            (_, None) => Edit::Removed,
-            _ if upgrade.noise.values.contains(detail) => continue,
-            (Some(one), Some(other)) if is_equivalent(upgrade, detail, one, other) => continue,
-            _ => Edit::Changed,
-        };
-        changes.insert(describe(detail, edit, &new));
+        if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
+            changes.insert(describe(detail, edit, &new));
+        }
     }
     changes
 }
 
-fn is_equivalent(upgrade: &Upgrade<'_>, detail: &Detail, former: &str, new: &str) -> bool {
+/// Ignores *noise*: what varies even between the runs of the former release.
+fn find_edit(
+    upgrade: &Upgrade<'_>,
+    detail: &Detail,
+    former: &Details,
+    new: &Details,
+) -> Option<Edit> {
+    if upgrade.noise.comes_and_goes(detail) {
+        return None;
+    }
+    let Some(former_value) = former.get(detail) else {
+        return Some(Edit::Added);
+    };
+    let Some(new_value) = new.get(detail) else {
+        return Some(Edit::Removed);
+    };
+    if upgrade.noise.has_varying_value(detail)
+        || is_equivalent(upgrade, &detail.part, former_value, new_value)
+    {
+        return None;
+    }
+    Some(Edit::Changed)
+}
+
+fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) -> bool {
     if former == new {
         return true;
     }
-    // Many plugins send their own version.
-    let mut expected = former.to_owned();
-    for plugin in &upgrade.former.plugins {
-        let mut successors = upgrade.new.plugins.iter();
-        if let Some(successor) = successors.find(|other| other.name == plugin.name) {
-            expected = expected.replace(&plugin.version, &successor.version);
+    let updated = update_versions(upgrade, former);
+    match part {
+        Part::Address | Part::Method | Part::Path => updated == new,
+        // These may list the fields of a Lua table, whose order differs in each process.
+        Part::QueryArgument(_) | Part::Header(_) | Part::Body(_) => {
+            let new_words = sort_words(new);
+            sort_words(former) == new_words || sort_words(&updated) == new_words
         }
     }
-    match detail.part {
-        Part::Address | Part::Method | Part::Path => expected == new,
-        // Lua lists a table's fields in another order in each process.
-        _ => [former, &expected]
-            .map(sort_words)
-            .contains(&sort_words(new)),
+}
+
+/// Replaces each plugin's former version in `value` with its new one. Many plugins send their own
+/// version, and that is no change worth a line.
+fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
+    let mut updated = value.to_owned();
+    for former in &upgrade.former.plugins {
+        let mut new_plugins = upgrade.new.plugins.iter();
+        if let Some(new) = new_plugins.find(|new| new.name == former.name) {
+            updated = updated.replace(&former.version, &new.version);
+        }
     }
+    updated
 }
 
 fn sort_words(text: &str) -> Vec<&str> {
@@ -144,72 +129,4 @@ fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
         _ => DifferenceKind::Target,
     };
     Change::new(Severity::Note, kind, text)
-}
-
-pub(super) fn of(exchange: &Exchange) -> Details {
-    let mut details = Details::new();
-    let mut add = |receiver, parts: Vec<(Part, String)>| {
-        for (part, value) in parts {
-            // Headers and query arguments may repeat.
-            details
-                .entry(Detail { receiver, part })
-                .and_modify(|values| *values = format!("{values},{value}"))
-                .or_insert(value);
-        }
-    };
-
-    if let Answer::Response { message, .. } = &exchange.answer {
-        add(Receiver::Client, split_message(message));
-    }
-    if let Some(request) = &exchange.upstream {
-        let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let mut parts = split_message(&request.message);
-        parts.push((Part::Address, request.address.clone()));
-        parts.push((Part::Method, request.method.clone()));
-        parts.push((Part::Path, path.to_owned()));
-        for argument in query.split_terminator('&') {
-            // A word without `=` may be a credential, so it does not count as a name.
-            parts.push(match argument.split_once('=') {
-                Some((name, value)) => (Part::QueryArgument(name.into()), value.into()),
-                None => (
-                    Part::QueryArgument("without a name".into()),
-                    argument.into(),
-                ),
-            });
-        }
-        add(Receiver::Upstream, parts);
-    }
-    details
-}
-
-fn split_message(message: &Message) -> Vec<(Part, String)> {
-    let mut parts: Vec<_> = message
-        .headers
-        .iter()
-        .filter(|(name, _)| !IGNORED_HEADERS.contains(&name.as_str()))
-        .map(|(name, value)| (Part::Header(name.clone()), value.clone()))
-        .collect();
-    if let Ok(json) = serde_json::from_slice(&message.body) {
-        split_json("$", &json, &mut parts);
-    } else if !message.body.is_empty() {
-        let text = String::from_utf8_lossy(&message.body).into_owned();
-        parts.push((Part::Body(String::new()), text));
-    }
-    parts
-}
-
-fn split_json(path: &str, value: &Value, parts: &mut Vec<(Part, String)>) {
-    match value {
-        Value::Object(fields) if !fields.is_empty() => {
-            for (name, inner) in fields {
-                split_json(&format!("{path}.{name}"), inner, parts);
-            }
-        }
-        Value::Array(items) if !items.is_empty() => {
-            for item in items {
-                split_json(&format!("{path}[]"), item, parts);
-            }
-        }
-        _ => parts.push((Part::Body(path.to_owned()), value.to_string())),
-    }
 }

@@ -1,61 +1,88 @@
-//! Decides whether a result may be due to something that a rehearsal lacks, such as the network.
-//! Each function returns a reason that continues "not rehearsed, because".
+//! Decides whether the outcome of a request may be due to a *need*: a plugin asked for the network,
+//! the database or the node's files, which a rehearsal denies it. Such an outcome says nothing
+//! about the real Kong.
+//!
+//! The functions return the need in words, such as "my-auth needs the network".
 
 use std::collections::BTreeMap;
 
-use super::outcome::{Outcome, find_error};
+use super::outcome::Outcome;
+use super::upgrade::{Round, Upgrade};
 use crate::run::{Answer, Call, Exchange, Need, Phase, Run};
 
-/// The former and the new outcome of earlier requests that had a need, with that reason. A plugin
-/// may cache a failed lookup, and repeat its answer on other routes without asking again.
-#[derive(Default)]
-pub(super) struct Excuses(BTreeMap<(Outcome, Outcome), String>);
-
-impl Excuses {
-    pub fn remember(&mut self, former: Outcome, new: Outcome, reason: &str) {
-        self.0.insert((former, new), reason.to_owned());
+/// Finds a need of either release that may have decided what it did with one request.
+pub(super) fn find_in_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Option<String> {
+    let plugin = upgrade.plugin;
+    let need_of_new =
+        find_in_exchange(round.new, plugin).or_else(|| find_in_background(upgrade.new, plugin));
+    // What the former release lacked cannot make the new one throw, hang or crash.
+    if upgrade.outcome_of(round.new).is_breakdown() {
+        return need_of_new;
     }
-
-    pub fn recall(&self, former: Outcome, new: Outcome) -> Option<String> {
-        let (_, reason) = self.0.iter().find(|((earlier_former, earlier_new), _)| {
-            let is_same_change = former != new && former == *earlier_former;
-            new == *earlier_new && (new.is_failure() || is_same_change)
-        })?;
-        Some(reason.clone())
-    }
+    need_of_new
+        .or_else(|| find_in_exchange(round.former, plugin))
+        .or_else(|| find_in_background(upgrade.former, plugin))
 }
 
-/// A plugin that could not fetch its keys or rules at its start may treat any request differently.
+/// Finds a need outside of requests. A plugin that could not fetch its keys or rules at its start
+/// may treat any request differently.
 pub(super) fn find_in_background(run: &Run, plugin: &str) -> Option<String> {
     let mut calls = run.background.iter().filter(|call| call.plugin == plugin);
     let need = calls.find_map(|call| call.need)?;
     Some(format!("{} when it starts", describe(plugin, need)))
 }
 
-/// `plugin` is the tested one.
-pub(super) fn find_in_exchange(exchange: &Exchange, plugin: &str) -> Option<String> {
-    let has_failed = Outcome::of(exchange, plugin).is_failure();
-    let has_thrown = find_error(exchange, plugin).is_some();
-    let may_explain_result = |call: &&Call| {
-        if call.phase == Phase::Log {
-            // The client has its answer by then, but a plugin server may still crash.
-            exchange.answer == Answer::Crashed
-        } else if call.is_timer {
-            // Most timers only report to a collector. But a plugin may fail until one has fetched
-            // its data.
-            has_failed && !has_thrown
-        } else if call.plugin == plugin || call.has_answered {
-            true
-        } else {
-            // Another plugin let the request pass, perhaps without data that the tested one reads.
-            has_failed || has_thrown
-        }
-    };
+fn find_in_exchange(exchange: &Exchange, tested_plugin: &str) -> Option<String> {
+    exchange.calls.iter().find_map(|call| {
+        let need = call.need?;
+        may_decide_outcome(call, exchange, tested_plugin).then(|| describe(&call.plugin, need))
+    })
+}
 
-    let mut calls = exchange.calls.iter().filter(may_explain_result);
-    calls.find_map(|call| Some(describe(&call.plugin, call.need?)))
+/// Whether `exchange` might have ended differently if the need of `call` had been met.
+fn may_decide_outcome(call: &Call, exchange: &Exchange, tested_plugin: &str) -> bool {
+    let outcome = Outcome::of(exchange, tested_plugin);
+    if call.phase == Phase::Log {
+        // The client has its answer by then, but a plugin server may still crash.
+        exchange.answer == Answer::Crashed
+    } else if call.is_timer {
+        // Most timers only report to a collector. But a plugin may choose to answer with a 5xx
+        // until a timer has fetched its data.
+        outcome.is_failure() && !outcome.has_thrown
+    } else if call.plugin == tested_plugin || call.has_answered {
+        true
+    } else {
+        // Another plugin let the request pass, perhaps without data that the tested one reads.
+        outcome.is_failure() || outcome.has_thrown
+    }
 }
 
 fn describe(plugin: &str, need: Need) -> String {
     format!("{plugin} needs {}", need.describe())
+}
+
+/// The needs of earlier requests, by the outcomes that they led to. A plugin may cache a failed
+/// lookup, and then repeat its answer without showing the need again.
+#[derive(Default)]
+pub(super) struct EarlierNeeds(BTreeMap<Outcomes, String>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Outcomes {
+    former: Outcome,
+    new: Outcome,
+}
+
+impl EarlierNeeds {
+    pub fn remember(&mut self, former: Outcome, new: Outcome, need: &str) {
+        self.0.insert(Outcomes { former, new }, need.to_owned());
+    }
+
+    /// Finds a need that has led to the same failure, or to the same change.
+    pub fn recall(&self, former: Outcome, new: Outcome) -> Option<String> {
+        self.0.iter().find_map(|(earlier, need)| {
+            let is_same_failure = new.is_failure() && earlier.new == new;
+            let is_same_change = former != new && *earlier == Outcomes { former, new };
+            (is_same_failure || is_same_change).then(|| need.clone())
+        })
+    }
 }

@@ -1,89 +1,130 @@
-//! Finds what the former release does not repeat: ids, times, counters and random decisions.
+//! Finds the *noise*: what varies even when the former release gets the same request again. That
+//! can be its *outcome*, such as a status chosen at random, or a *detail*, such as a header with an
+//! id, a time or a counter. The comparison with the new release ignores the noise.
 //!
-//! What varies for one request is ignored for all, because a few samples of another request may be
-//! equal by chance.
+//! What varies for one request is ignored for all, because the few answers to another request may
+//! be equal by chance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ROUNDS;
-use super::details::{self, Detail, Details};
 use super::outcome::Outcome;
+use super::parts::{self, Detail, Details};
 use crate::plan::Plan;
 use crate::run::{Exchange, Run};
+
+/// What one run did with one request, each time that it was sent.
+type Series<'a> = Vec<&'a Exchange>;
 
 #[derive(Debug, Default)]
 pub(super) struct Noise {
     /// Each set has the outcomes that one request gets by chance.
-    outcomes: BTreeSet<BTreeSet<Outcome>>,
-    /// Details whose value varies.
-    pub values: BTreeSet<Detail>,
-    /// Details that come and go.
-    pub presence: BTreeSet<Detail>,
+    random_outcomes: BTreeSet<BTreeSet<Outcome>>,
+    varying_details: BTreeSet<Detail>,
+    intermittent_details: BTreeSet<Detail>,
 }
 
 impl Noise {
-    pub fn find(plan: &Plan, former: &[Run]) -> Self {
+    pub fn find(plan: &Plan, former_runs: &[Run]) -> Self {
         let mut noise = Self::default();
-        for (index, request) in plan.requests.iter().enumerate() {
+        for (position, request) in plan.requests.iter().enumerate() {
             let plugin = request.plugin.as_str();
-            let runs = || former.iter().map(|run| run.exchanges_of(index).iter());
-            let direct: Vec<Vec<_>> = runs().map(Iterator::collect).collect();
-            let bypassed: Vec<Vec<_>> = runs()
-                .map(|run| run.filter(|exchange| !exchange.lacks_bypass(plugin)))
-                .map(|run| run.map(Exchange::bypassed).collect())
+            let as_sent: Vec<Series> = former_runs
+                .iter()
+                .map(|run| run.exchanges_of(position).iter().collect())
                 .collect();
-            for runs in [direct, bypassed] {
-                noise.add_outcomes(&runs, plugin);
-                noise.add_details(&runs.concat(), plugin);
+            let bypassed: Vec<Series> = as_sent
+                .iter()
+                .map(|series| take_bypasses(series, plugin))
+                .collect();
+            for series_by_run in [as_sent, bypassed] {
+                noise.learn_outcomes(&series_by_run, plugin);
+                noise.learn_details(&series_by_run.concat(), plugin);
             }
         }
         noise
     }
 
-    /// Whether the former release alone goes from one of these outcomes to the other.
+    /// Whether the former release alone gives one request both of these outcomes.
     pub fn explains(&self, former: Outcome, new: Outcome) -> bool {
-        self.outcomes
+        self.random_outcomes
             .iter()
             .any(|outcomes| outcomes.contains(&former) && outcomes.contains(&new))
     }
 
-    /// `runs` has the exchanges of one request in each run.
-    fn add_outcomes(&mut self, runs: &[Vec<&Exchange>], plugin: &str) {
-        let outcome = |exchange: &&Exchange| Outcome::of(exchange, plugin);
-        let runs: Vec<Vec<_>> = runs
-            .iter()
-            .map(|run| run.iter().map(outcome).collect())
-            .collect();
+    pub fn has_varying_value(&self, detail: &Detail) -> bool {
+        self.varying_details.contains(detail)
+    }
 
-        let runs_disagree = (0..ROUNDS).any(|round| {
-            let outcomes: BTreeSet<_> = runs.iter().filter_map(|run| run.get(round)).collect();
-            outcomes.len() > 1
-        });
-        // A single switch is no chance, but a limit that is used up or a cache that is filled.
-        let switches_often = runs.iter().any(|run| run.chunk_by(Outcome::eq).count() > 2);
+    pub fn comes_and_goes(&self, detail: &Detail) -> bool {
+        self.intermittent_details.contains(detail)
+    }
+
+    fn learn_outcomes(&mut self, series_by_run: &[Series], plugin: &str) {
+        let runs: Vec<Vec<Outcome>> = series_by_run
+            .iter()
+            .map(|series| list_outcomes(series, plugin))
+            .collect();
+        let runs_disagree = (0..ROUNDS).any(|round| disagree_in_round(&runs, round));
+        // A single switch is not chance: a limit was used up, or a cache was filled.
+        let switches_often = runs.iter().any(|run| count_switches(run) > 1);
         if runs_disagree || switches_often {
-            self.outcomes.insert(runs.into_iter().flatten().collect());
+            self.random_outcomes
+                .insert(runs.into_iter().flatten().collect());
         }
     }
 
-    fn add_details(&mut self, exchanges: &[&Exchange], plugin: &str) {
+    /// Compares each exchange with the first that has the same outcome. Those with another outcome
+    /// differ anyway.
+    fn learn_details(&mut self, exchanges: &[&Exchange], plugin: &str) {
         let mut first_by_outcome = BTreeMap::<Outcome, Details>::new();
         for exchange in exchanges {
-            let details = details::of(exchange);
-            let first = first_by_outcome
-                .entry(Outcome::of(exchange, plugin))
-                .or_insert_with(|| details.clone());
-            for detail in first.keys().chain(details.keys()) {
-                match (first.get(detail), details.get(detail)) {
-                    (Some(one), Some(other)) if one == other => {}
-                    (Some(_), Some(_)) => {
-                        self.values.insert(detail.clone());
-                    }
-                    _ => {
-                        self.presence.insert(detail.clone());
-                    }
-                }
+            let outcome = Outcome::of(exchange, plugin);
+            let details = parts::split(exchange);
+            if let Some(first) = first_by_outcome.get(&outcome) {
+                self.learn_differences(first, &details);
+            } else {
+                first_by_outcome.insert(outcome, details);
             }
         }
     }
+
+    fn learn_differences(&mut self, one: &Details, other: &Details) {
+        for detail in one.keys().chain(other.keys()) {
+            if one.contains_key(detail) != other.contains_key(detail) {
+                self.intermittent_details.insert(detail.clone());
+            } else if one.get(detail) != other.get(detail) {
+                self.varying_details.insert(detail.clone());
+            }
+        }
+    }
+}
+
+/// Replaces each exchange that another plugin has answered with its *bypass*: the same request with
+/// that plugin turned off.
+fn take_bypasses<'a>(series: &[&'a Exchange], tested_plugin: &str) -> Series<'a> {
+    series
+        .iter()
+        .filter(|exchange| !exchange.lacks_bypass(tested_plugin))
+        .map(|exchange| exchange.bypassed())
+        .collect()
+}
+
+fn list_outcomes(series: &[&Exchange], tested_plugin: &str) -> Vec<Outcome> {
+    series
+        .iter()
+        .map(|exchange| Outcome::of(exchange, tested_plugin))
+        .collect()
+}
+
+fn disagree_in_round(runs: &[Vec<Outcome>], round: usize) -> bool {
+    let outcomes: BTreeSet<_> = runs.iter().filter_map(|run| run.get(round)).collect();
+    outcomes.len() > 1
+}
+
+fn count_switches(outcomes: &[Outcome]) -> usize {
+    outcomes
+        .windows(2)
+        .filter(|pair| pair[0] != pair[1])
+        .count()
 }

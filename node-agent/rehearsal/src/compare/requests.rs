@@ -1,242 +1,222 @@
-//! Judges each request of an upgrade, in the steps that `compare.rs` lists.
-
-use std::collections::BTreeSet;
+//! Compares what both releases of a plugin did with each request. kctl has *generated* most
+//! requests; a *probe* is one that the user gave.
+//!
+//! 1. Compare the request as it was sent.
+//! 2. Compare its *bypass*, if it has one. When another plugin answers first, as `key-auth` does
+//!    without a key, the run repeats the request with that plugin turned off.
+//! 3. Decide whether this has tested the plugin. If not, the report gets a *gap*: a line that says
+//!    "not rehearsed, because …".
 
 use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
-use super::needs::Excuses;
-use super::outcome::Outcome;
-use super::report::{Change, Findings};
-use super::{ROUNDS, Upgrade, details, needs};
-use crate::plan::{Origin, Request, Route};
-use crate::run::{Answer, Exchange, Phase};
+use super::findings::{Change, Findings, RequestLabel};
+use super::rounds::{Judge, Judgement};
+use super::upgrade::{Round, Upgrade};
+use super::{needs, severity};
+use crate::plan::{Request, Route};
+use crate::run::Bypass;
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
-/// What both releases did with a request in the same round.
-#[derive(Clone, Copy)]
-pub(super) struct Pair<'a> {
-    pub former: &'a Exchange,
-    pub new: &'a Exchange,
-}
-
-impl Pair<'_> {
-    /// The request without the other plugins that answered it.
-    fn bypassed(self) -> Self {
-        Self {
-            former: self.former.bypassed(),
-            new: self.new.bypassed(),
+pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
+    let mut judge = Judge::new(upgrade);
+    for (position, request) in upgrade.requests() {
+        let comparison = Comparison::new(upgrade, position, request);
+        let as_sent = comparison.compare_as_sent(&mut judge, findings);
+        let bypassed = comparison.compare_bypassed(&mut judge, findings);
+        if let Some(reason) = comparison.find_gap(as_sent, bypassed) {
+            findings.add_gap(position, comparison.name_gap(), reason);
         }
     }
 }
 
-/// The changes of a request, or the reason why it was not rehearsed.
-type Judgement = Result<Vec<Change>, String>;
+/// The comparison of one request.
+struct Comparison<'a> {
+    upgrade: &'a Upgrade<'a>,
+    request: &'a Request,
+    route: Option<&'a Route>,
+    label: RequestLabel,
+    /// Each time that both releases got the request.
+    rounds: Vec<Round<'a>>,
+    /// The rounds without those in which a run ended before it could send a bypass that was due.
+    finished_rounds: Vec<Round<'a>>,
+}
 
-impl Upgrade<'_> {
-    pub(super) fn compare_requests(&self, findings: &mut Findings) {
-        let mut excuses = Excuses::default();
-        for (index, request) in self.requests() {
-            if let Err(reason) = self.compare_request(index, request, &mut excuses, findings) {
-                let place = match request.origin {
-                    Origin::Generated(_) => self.name_route(index, request),
-                    Origin::Probe => name_request(request),
-                };
-                findings.add_gap(index, place, reason);
-            }
-        }
-    }
-
-    /// Adds the changes of one request. The error says why it does not count as rehearsed.
-    fn compare_request(
-        &self,
-        index: usize,
-        request: &Request,
-        excuses: &mut Excuses,
-        findings: &mut Findings,
-    ) -> Result<(), String> {
-        let mut rounds = self.pair_rounds(index);
-        let place = self.name_route(index, request);
-        let name = name_request(request);
-
-        let worst = self.choose_worst_severity(index, request);
-        let judgement = self.judge(request, &rounds, excuses);
-        for change in judgement.iter().flatten() {
-            findings.add_for_request(index, &place, &name, change.clone().at_most(worst));
-        }
-
-        if judgement.is_err()
-            && let Some(change) = self.find_excused_opening(request, &rounds)
-        {
-            findings.add_for_request(index, &place, &name, change.at_most(Severity::Warning));
-        }
-
-        rounds.retain(|pair| {
-            !pair.former.lacks_bypass(self.plugin) && !pair.new.lacks_bypass(self.plugin)
+impl<'a> Comparison<'a> {
+    fn new(upgrade: &'a Upgrade<'a>, position: usize, request: &'a Request) -> Self {
+        let route = find_route(upgrade, position, request);
+        let label = RequestLabel {
+            position,
+            route: name_route(route),
+            request: name_request(request),
+        };
+        let rounds = upgrade.rounds_of(position);
+        let mut finished_rounds = rounds.clone();
+        finished_rounds.retain(|round| {
+            !round.former.lacks_bypass(upgrade.plugin) && !round.new.lacks_bypass(upgrade.plugin)
         });
-        let first = *rounds.first().ok_or(ENDED_EARLY)?;
-        let bypass = first.former.bypass.as_ref().or(first.new.bypass.as_ref());
-        if let Some(bypass) = bypass {
-            let skipped = Vec::from_iter(bypass.skipped.clone()).join(", ");
-            let name = format!("{name}, skipping {skipped}");
-            let rounds: Vec<_> = rounds.iter().map(|pair| pair.bypassed()).collect();
-            for change in self.judge(request, &rounds, excuses)? {
-                findings.add_for_request(index, &place, &name, change.at_most(Severity::Warning));
-            }
+        Self {
+            upgrade,
+            request,
+            route,
+            label,
+            rounds,
+            finished_rounds,
         }
-        // A bypass is enough to rehearse a configuration. A probe is meant for the whole route.
-        if bypass.is_none() || request.origin == Origin::Probe {
-            judgement?;
-        }
-        self.check_plugin_was_tested(request, first.bypassed())
     }
 
-    /// No real client is a consumer without credentials, or gets around a plugin. So the changes of
-    /// such requests only warn, as those of a bypass do.
-    fn choose_worst_severity(&self, index: usize, request: &Request) -> Severity {
-        let lacks_plugin = self
-            .find_route(index, request)
-            .is_some_and(|route| !route.plugins.is_disjoint(&self.new.unserved_plugins));
-        if lacks_plugin || request.consumer_id().is_some() {
+    /// Step 1: compares the request with all plugins of its route.
+    fn compare_as_sent(&self, judge: &mut Judge<'_>, findings: &mut Findings) -> Judgement {
+        let judgement = judge.judge(self.request, &self.rounds);
+        match &judgement {
+            Judgement::Compared(changes) => {
+                for change in changes {
+                    let change = change.clone().at_most(self.highest_severity());
+                    findings.add_for_request(&self.label, change);
+                }
+            }
+            Judgement::NotRehearsed(_) => {
+                if let Some(change) = self.find_fail_open() {
+                    findings.add_for_request(&self.label, change.at_most(Severity::Warning));
+                }
+            }
+        }
+        judgement
+    }
+
+    /// Only a request that a real client could make may stop the upgrade.
+    fn highest_severity(&self) -> Severity {
+        let missing_plugins = &self.upgrade.new.unserved_plugins;
+        let route_lacks_plugin = self
+            .route
+            .is_some_and(|route| !route.plugins.is_disjoint(missing_plugins));
+        let is_consumer_without_credential = self.request.consumer_id().is_some();
+        if route_lacks_plugin || is_consumer_without_credential {
             Severity::Warning
         } else {
             Severity::Failure
         }
     }
 
-    fn pair_rounds(&self, index: usize) -> Vec<Pair<'_>> {
-        let former = self.former.exchanges_of(index);
-        let pairs = former.iter().zip(self.new.exchanges_of(index));
-        pairs
-            .map(|(former, new)| Pair { former, new })
-            .take(ROUNDS)
-            .collect()
+    /// Finds a denied request that now passes while a plugin cannot reach, say, its identity
+    /// provider. The real Kong can reach it, but users should know what an outage would do.
+    fn find_fail_open(&self) -> Option<Change> {
+        let round = *self.rounds.first()?;
+        let was_cut_off = needs::find_in_round(self.upgrade, round).is_some();
+        let change = severity::rate(self.upgrade, self.request, round);
+        (was_cut_off && change.kind == DifferenceKind::Opened).then_some(change)
     }
 
-    fn judge(&self, request: &Request, rounds: &[Pair<'_>], excuses: &mut Excuses) -> Judgement {
-        let mut changes = BTreeSet::new();
-        for pair in rounds {
-            match self.judge_outcome(request, *pair, excuses) {
-                Ok(change) => changes.extend(change),
-                Err(reason) if changes.is_empty() => return Err(reason),
-                Err(_) => break,
-            }
-        }
-        Ok(match changes.pop_first() {
-            Some(worst) => vec![worst],
-            None => details::compare(self, rounds),
-        })
-    }
-
-    fn judge_outcome(
+    /// Step 2: compares the request's bypass; `None` if it has none. No client can turn a plugin
+    /// off, so these changes only warn.
+    fn compare_bypassed(
         &self,
-        request: &Request,
-        pair: Pair<'_>,
-        excuses: &mut Excuses,
-    ) -> Result<Option<Change>, String> {
-        let former = Outcome::of(pair.former, self.plugin);
-        let new = Outcome::of(pair.new, self.plugin);
-        if self.has_stopped_checking(pair) {
-            return Ok(Some(self.classify(request, pair)));
-        }
+        judge: &mut Judge<'_>,
+        findings: &mut Findings,
+    ) -> Option<Judgement> {
+        let skipped = Vec::from_iter(self.find_bypass()?.skipped.clone()).join(", ");
+        let label = RequestLabel {
+            request: format!("{}, skipping {skipped}", self.label.request),
+            ..self.label.clone()
+        };
+        let rounds: Vec<_> = self.finished_rounds.iter().map(prefer_bypass).collect();
 
-        if let Some(reason) = self.find_need(pair).or_else(|| excuses.recall(former, new)) {
-            excuses.remember(former, new, &reason);
-            return Err(if former == new {
-                reason
-            } else {
-                format!("{reason} (without it: {former} → {new})")
-            });
+        let judgement = judge.judge(self.request, &rounds);
+        if let Judgement::Compared(changes) = &judgement {
+            for change in changes {
+                findings.add_for_request(&label, change.clone().at_most(Severity::Warning));
+            }
         }
-        if former == new {
-            Ok(None)
-        } else if pair.former.answer == Answer::TimedOut {
-            Err("the former release does not answer in time".into())
-        } else if self.noise.explains(former, new) {
-            Err("the former release's answers vary".into())
+        Some(judgement)
+    }
+
+    fn find_bypass(&self) -> Option<&Bypass> {
+        let Round { former, new } = self.finished_rounds.first()?;
+        former.bypass.as_deref().or(new.bypass.as_deref())
+    }
+
+    /// Step 3: tells why the request does not count as rehearsed; `None` if it counts.
+    fn find_gap(&self, as_sent: Judgement, bypassed: Option<Judgement>) -> Option<String> {
+        let Some(first_round) = self.finished_rounds.first() else {
+            return Some(ENDED_EARLY.into());
+        };
+        let reason = match bypassed {
+            None => as_sent.into_gap(),
+            // A probe tests its whole route, so both judgements count.
+            Some(bypassed) if self.request.is_probe() => bypassed.into_gap().or(as_sent.into_gap()),
+            // A generated request tests only the plugin, which the bypass has reached.
+            Some(bypassed) => bypassed.into_gap(),
+        };
+        reason.or_else(|| self.explain_untested_plugin(prefer_bypass(first_round)))
+    }
+
+    /// Tells why neither release got to do its work. Equal results prove nothing then.
+    fn explain_untested_plugin(&self, Round { former, new }: Round<'_>) -> Option<String> {
+        let upgrade = self.upgrade;
+        if upgrade.outcome_of(former).is_breakdown() && upgrade.outcome_of(new).is_breakdown() {
+            return Some("the request fails with both releases".into());
+        }
+        let mut calls = former.calls.iter().chain(&new.calls);
+        if !calls.any(|call| call.plugin == upgrade.plugin) {
+            return Some(format!("Kong does not call {} for it", upgrade.plugin));
+        }
+        if let Some(sample) = self.request.sample()
+            && let Some(matched_route) = &former.route_id
+            && *matched_route != sample.route_id
+        {
+            return Some("another route takes its requests".into());
+        }
+        // A global plugin may answer before Kong looks for a route.
+        if former.route_id.is_none() && former.answered_by().is_none() {
+            return Some("no route matches the request".into());
+        }
+        None
+    }
+
+    /// Users know their own probes, but know a generated request only by its route.
+    fn name_gap(&self) -> String {
+        if self.request.is_probe() {
+            self.label.request.clone()
         } else {
-            Ok(Some(self.classify(request, pair)))
+            self.label.route.clone()
         }
     }
+}
 
-    /// A release that lets requests in while its peer is down gets no verdict, but users should know.
-    fn find_excused_opening(&self, request: &Request, rounds: &[Pair<'_>]) -> Option<Change> {
-        let pair = *rounds.first()?;
-        let change = self.classify(request, pair);
-        (change.kind == DifferenceKind::Opened && self.find_need(pair).is_some()).then_some(change)
+/// Replaces each exchange of `round` with its bypass, if it has one.
+fn prefer_bypass<'a>(round: &Round<'a>) -> Round<'a> {
+    Round {
+        former: round.former.bypassed(),
+        new: round.new.bypassed(),
     }
+}
 
-    fn find_need(&self, pair: Pair<'_>) -> Option<String> {
-        let need_of = |exchange, run| {
-            needs::find_in_exchange(exchange, self.plugin)
-                .or_else(|| needs::find_in_background(run, self.plugin))
-        };
-        let own_need = need_of(pair.new, self.new);
-        // What the former release lacked cannot make the new one throw.
-        if Outcome::of(pair.new, self.plugin).is_breakdown() {
-            return own_need;
+/// The route that a generated request is meant for, or that Kong has chosen for a probe.
+fn find_route<'a>(upgrade: &Upgrade<'a>, position: usize, request: &Request) -> Option<&'a Route> {
+    let route_id = match request.sample() {
+        Some(sample) => &sample.route_id,
+        None => {
+            let exchange = upgrade.former.exchanges_of(position).first()?;
+            exchange.route_id.as_ref()?
         }
-        own_need.or_else(|| need_of(pair.former, self.former))
-    }
+    };
+    upgrade.plan.routes.get(route_id)
+}
 
-    /// Whether the plugin denied a request that now passes without a look from the plugin. A
-    /// network would not change that.
-    fn has_stopped_checking(&self, pair: Pair<'_>) -> bool {
-        let is_checked = pair.new.calls.iter().any(|call| {
-            call.plugin == self.plugin && matches!(call.phase, Phase::Rewrite | Phase::Access)
-        });
-        pair.former.answered_by() == Some(self.plugin) && pair.new.upstream.is_some() && !is_checked
-    }
-
-    /// Equal results prove nothing if neither release got to do its work.
-    fn check_plugin_was_tested(&self, request: &Request, pair: Pair<'_>) -> Result<(), String> {
-        let both = [pair.former, pair.new];
-        let mut calls = both.iter().flat_map(|exchange| &exchange.calls);
-        let has_failed = |exchange: &&Exchange| Outcome::of(exchange, self.plugin).is_breakdown();
-
-        if both.iter().all(has_failed) {
-            return Err("the request fails with both releases".into());
-        }
-        if !calls.any(|call| call.plugin == self.plugin) {
-            return Err(format!("Kong does not call {} for it", self.plugin));
-        }
-        match (&request.origin, &pair.former.route_id) {
-            (Origin::Generated(sample), Some(route_id)) if *route_id != sample.route_id => {
-                Err("another route takes its requests".into())
-            }
-            (_, None) if pair.former.answered_by().is_none() => {
-                Err("no route matches the request".into())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn find_route(&self, index: usize, request: &Request) -> Option<&Route> {
-        let route_id = match &request.origin {
-            Origin::Generated(sample) => Some(&sample.route_id),
-            Origin::Probe => {
-                let exchange = self.former.exchanges_of(index).first();
-                exchange.and_then(|exchange| exchange.route_id.as_ref())
-            }
-        };
-        self.plan.routes.get(route_id?)
-    }
-
-    fn name_route(&self, index: usize, request: &Request) -> String {
-        match self.find_route(index, request) {
-            Some(route) => format!("route {}", route.label),
-            None => "no route".into(),
-        }
+fn name_route(route: Option<&Route>) -> String {
+    match route {
+        Some(route) => format!("route {}", route.label),
+        None => "no route".into(),
     }
 }
 
 fn name_request(request: &Request) -> String {
     let method = &request.head.method;
-    match &request.origin {
-        Origin::Probe => format!("probe {}", request.head),
-        Origin::Generated(sample) if sample.consumer_id.is_some() => {
-            format!("{method} as a consumer")
-        }
-        Origin::Generated(_) => format!("{method} without credentials"),
+    if request.is_probe() {
+        format!("probe {}", request.head)
+    } else if request.consumer_id().is_some() {
+        format!("{method} as a consumer")
+    } else {
+        format!("{method} without credentials")
     }
 }

@@ -2,11 +2,12 @@
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use kctl_kong_config::secret::Secrets;
+use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::report::shorten;
-use crate::plan::{Origin, Plan};
+use crate::plan::Plan;
 use crate::run::Call;
 
 /// The fields of Kong's entities that may be secret: those of plugins, vaults and credentials.
@@ -32,11 +33,13 @@ pub(super) fn describe_error(plan: &Plan, call: &Call) -> String {
     format!("uncaught error in {position}: {headline}")
 }
 
-/// Splits `/…/kong/plugins/my-auth/handler.lua:2: boom`, and drops the node's directories.
+/// Splits `/…/kong/plugins/my-auth/handler.lua:2: boom` into `my-auth/handler.lua:2` and `boom`.
 fn split_position(error: &str) -> Option<(&str, &str)> {
     let (position, message) = error.split_once(": ")?;
     let (path, line) = position.split_once(".lua:")?;
-    line.parse::<u32>().ok()?;
+    if line.parse::<u32>().is_err() {
+        return None;
+    }
     let start = match path.rfind(PLUGINS_DIR) {
         Some(at) => at + PLUGINS_DIR.len(),
         None => path.rfind('/')? + 1,
@@ -45,6 +48,7 @@ fn split_position(error: &str) -> Option<(&str, &str)> {
 }
 
 fn mask(secrets: Vec<Value>, text: &str) -> String {
+    // `Secrets` masks the values of a plugin entity, so they are wrapped as one.
     Secrets::all().scrub(&json!({ "config": secrets }), text)
 }
 
@@ -55,24 +59,31 @@ fn collect_secrets(plan: &Plan) -> Vec<Value> {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
     }
 
-    for request in &plan.requests {
-        if request.origin != Origin::Probe {
-            continue;
-        }
-        let (_, query) = request.head.path.split_once('?').unwrap_or_default();
-        let headers = request.head.headers.iter().map(|(_, value)| value.as_str());
-        // A plugin may quote only the token of `Bearer TOKEN`, or one cookie.
-        let words = headers
-            .chain([query])
-            .flat_map(|text| text.split([' ', ',', ';', '&', '=', '"']));
-        for word in words {
-            secrets.push(word.into());
-            secrets.push(percent_decode_str(word).decode_utf8_lossy().into());
-            // `Basic` has a name and a password.
-            let decoded =
-                String::from_utf8(BASE64_STANDARD_NO_PAD.decode(word).unwrap_or_default());
-            secrets.extend(decoded.unwrap_or_default().split(':').map(Value::from));
-        }
+    for request in plan.requests.iter().filter(|request| request.is_probe()) {
+        let forms = split_into_words(&request.head).flat_map(list_decodings);
+        secrets.extend(forms.map(Value::from));
     }
     secrets
+}
+
+/// Splits the headers and the query of a request that the user gave. A plugin may quote only the
+/// token of `Bearer TOKEN`, or one cookie.
+fn split_into_words(probe: &Probe) -> impl Iterator<Item = &str> {
+    let (_, query) = probe.path.split_once('?').unwrap_or_default();
+    let header_values = probe.headers.iter().map(|(_, value)| value.as_str());
+    header_values
+        .chain([query])
+        .flat_map(|text| text.split([' ', ',', ';', '&', '=', '"']))
+}
+
+/// The forms in which a plugin may quote `word`: unchanged, percent-decoded, and as the name and
+/// password of basic authentication.
+fn list_decodings(word: &str) -> Vec<String> {
+    let percent_decoded = percent_decode_str(word).decode_utf8_lossy();
+    let base64_decoded = BASE64_STANDARD_NO_PAD.decode(word).unwrap_or_default();
+    let name_and_password = String::from_utf8(base64_decoded).unwrap_or_default();
+
+    let mut forms = vec![word.to_owned(), percent_decoded.into_owned()];
+    forms.extend(name_and_password.split(':').map(str::to_owned));
+    forms
 }

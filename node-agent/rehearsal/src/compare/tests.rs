@@ -1,10 +1,13 @@
 use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::{IntendedEffects, Severity};
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::plan::{Coverage, Route, Sample};
-use crate::run::{Answer, Bypass, Exchange, LoadedPlugin, Message, Need, Phase, UpstreamRequest};
+use crate::plan::{Coverage, Origin, Request, Route, Sample};
+use crate::run::{
+    Answer, Bypass, Call, Exchange, LoadedPlugin, Message, Need, Phase, UpstreamRequest,
+};
 
 fn plugin() -> PluginName {
     PluginName::parse("guard").unwrap()

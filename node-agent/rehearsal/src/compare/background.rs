@@ -1,0 +1,31 @@
+//! Finds a new uncaught error outside of requests: in `init_worker`, `configure` or their timers.
+
+use kctl_shared::rehearsal::{DifferenceKind, Severity};
+
+use super::findings::{Change, Findings};
+use super::upgrade::Upgrade;
+use super::{needs, secrets};
+use crate::run::{Call, Run};
+
+pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
+    let Some(call) = find_error(upgrade.new, upgrade.plugin) else {
+        return;
+    };
+    let former_throws_too = upgrade
+        .all_former_runs
+        .iter()
+        .any(|run| find_error(run, upgrade.plugin).is_some());
+    let may_be_due_to_rehearsal = needs::find_in_background(upgrade.new, upgrade.plugin).is_some();
+    if former_throws_too || may_be_due_to_rehearsal {
+        return;
+    }
+    let text = secrets::describe_error(upgrade.plan, call);
+    let change = Change::new(Severity::Failure, DifferenceKind::Error, text);
+    findings.add("outside of requests".into(), change);
+}
+
+fn find_error<'a>(run: &'a Run, plugin: &str) -> Option<&'a Call> {
+    run.background
+        .iter()
+        .find(|call| call.plugin == plugin && call.error.is_some())
+}

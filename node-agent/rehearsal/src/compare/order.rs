@@ -1,0 +1,51 @@
+//! Notes the routes on which a new priority makes the plugin swap places with other plugins.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::rehearsal::{DifferenceKind, Severity};
+
+use super::findings::{Change, Findings};
+use super::upgrade::Upgrade;
+use crate::plan::Route;
+use crate::run::Run;
+
+pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
+    if upgrade.former.plugins.is_empty() || upgrade.new.plugins.is_empty() {
+        // A worker hung before it could list its plugins.
+        return;
+    }
+    let formerly_ahead = list_plugins_ahead(upgrade.former, upgrade.plugin);
+    let now_ahead = list_plugins_ahead(upgrade.new, upgrade.plugin);
+    let swaps = [
+        ("before", &formerly_ahead - &now_ahead),
+        ("after", &now_ahead - &formerly_ahead),
+    ];
+
+    for route in list_sampled_routes(upgrade) {
+        for (preposition, plugins) in &swaps {
+            let names = Vec::from_iter(plugins & &route.plugins).join(", ");
+            if !names.is_empty() {
+                let text = format!("{} now runs {preposition} {names}", upgrade.plugin);
+                let change = Change::new(Severity::Note, DifferenceKind::Order, text);
+                findings.add(format!("route {}", route.label), change);
+            }
+        }
+    }
+}
+
+/// The plugins that Kong calls before `plugin`.
+fn list_plugins_ahead(run: &Run, plugin: &str) -> BTreeSet<String> {
+    let names = run.plugins.iter().map(|loaded| loaded.name.clone());
+    names.take_while(|name| name != plugin).collect()
+}
+
+fn list_sampled_routes<'a>(upgrade: &Upgrade<'a>) -> Vec<&'a Route> {
+    let ids: BTreeSet<&String> = upgrade
+        .requests()
+        .filter_map(|(_, request)| request.sample())
+        .map(|sample| &sample.route_id)
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| upgrade.plan.routes.get(id))
+        .collect()
+}

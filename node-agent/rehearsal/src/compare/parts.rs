@@ -1,0 +1,121 @@
+//! Splits what the client and the upstream got into *details* that can be compared one by one, such
+//! as "the upstream's header `x-user`". So a request id in one place does not hide all other changes.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::run::{Answer, Exchange, Message, UpstreamRequest};
+
+/// These follow from the body or the clock, so they tell nothing more about a plugin.
+const IGNORED_HEADERS: [&str; 6] = [
+    "content-length",
+    "date",
+    "transfer-encoding",
+    "x-kong-proxy-latency",
+    "x-kong-response-latency",
+    "x-kong-upstream-latency",
+];
+
+/// The value of each detail. The values of a repeated header or argument are joined with commas.
+pub(super) type Details = BTreeMap<Detail, String>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Detail {
+    pub receiver: Receiver,
+    pub part: Part,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Receiver {
+    Client,
+    Upstream,
+}
+
+/// A part of an HTTP message.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    Address,
+    Method,
+    Path,
+    QueryArgument(String),
+    Header(String),
+    /// With a path into a JSON body, such as `$.user.roles[]`. Any other body has an empty path.
+    Body(String),
+}
+
+pub(super) fn split(exchange: &Exchange) -> Details {
+    let mut details = Details::new();
+    if let Answer::Response { message, .. } = &exchange.answer {
+        Splitter::new(Receiver::Client, &mut details).add_message(message);
+    }
+    if let Some(request) = &exchange.upstream {
+        Splitter::new(Receiver::Upstream, &mut details).add_request(request);
+    }
+    details
+}
+
+/// Adds the details of one receiver.
+struct Splitter<'a> {
+    receiver: Receiver,
+    details: &'a mut Details,
+}
+
+impl<'a> Splitter<'a> {
+    fn new(receiver: Receiver, details: &'a mut Details) -> Self {
+        Self { receiver, details }
+    }
+
+    fn add_request(&mut self, request: &UpstreamRequest) {
+        let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+        self.add(Part::Address, &request.address);
+        self.add(Part::Method, &request.method);
+        self.add(Part::Path, path);
+        for argument in query.split_terminator('&') {
+            // Reports show names. A word without `=` may be a credential, so it counts as a value.
+            let (name, value) = argument
+                .split_once('=')
+                .unwrap_or(("without a name", argument));
+            self.add(Part::QueryArgument(name.into()), value);
+        }
+        self.add_message(&request.message);
+    }
+
+    fn add_message(&mut self, message: &Message) {
+        for (name, value) in &message.headers {
+            if !IGNORED_HEADERS.contains(&name.as_str()) {
+                self.add(Part::Header(name.clone()), value);
+            }
+        }
+        if let Ok(json) = serde_json::from_slice(&message.body) {
+            self.add_json("$", &json);
+        } else if !message.body.is_empty() {
+            let text = String::from_utf8_lossy(&message.body);
+            self.add(Part::Body(String::new()), &text);
+        }
+    }
+
+    fn add_json(&mut self, path: &str, value: &Value) {
+        match value {
+            Value::Object(fields) if !fields.is_empty() => {
+                for (name, inner) in fields {
+                    self.add_json(&format!("{path}.{name}"), inner);
+                }
+            }
+            Value::Array(items) if !items.is_empty() => {
+                for item in items {
+                    self.add_json(&format!("{path}[]"), item);
+                }
+            }
+            _ => self.add(Part::Body(path.to_owned()), &value.to_string()),
+        }
+    }
+
+    fn add(&mut self, part: Part, value: &str) {
+        let receiver = self.receiver;
+        self.details
+            .entry(Detail { receiver, part })
+            .and_modify(|earlier| *earlier = format!("{earlier},{value}"))
+            .or_insert_with(|| value.to_owned());
+    }
+}

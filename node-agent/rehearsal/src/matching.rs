@@ -8,3 +8,4 @@ pub mod draft;
 mod expression;
 pub mod pattern;
 pub mod route;
+pub mod url;

@@ -1,13 +1,14 @@
-//! Chooses the routes and requests of a rehearsal from Kong's entities. It reads them only through
-//! a [`Source`]. A *row* is the JSON of an entity, as the Admin API shows it.
+//! Chooses the routes and requests of a rehearsal from Kong's entities.
 //!
-//! | Step | Module | With |
-//! |---|---|---|
-//! | Read all plugin configurations | `catalog` | `bundled` |
-//! | Choose a route for each distinct one | `samples` | `variety`, `places`, `lookup` |
-//! | Find the routes and consumers of probes | `probes` | `credentials` |
-//! | Invent requests that reach the routes | `routing` | `draft`, `condition`, `pattern` |
-//! | Write the declarative configuration | `document` | |
+//! | Step | Module |
+//! |---|---|
+//! | Read all plugin configurations into a *catalog* | `catalog` |
+//! | Choose the *samples*: distinct configurations, each with a route that uses it | `samples` |
+//! | Find the routes and credentials of the *probes*, the user's own requests | `probes` |
+//! | Generate requests that reach the routes of the samples | `routing` |
+//! | Write the *document*: the declarative configuration for the rehearsal's Kongs | `document` |
+//!
+//! What a step has to leave out becomes a *gap*, which the report names with its reason.
 
 mod bundled;
 mod catalog;
@@ -15,8 +16,10 @@ mod credentials;
 mod document;
 mod gaps;
 mod lookup;
+mod pin;
 mod places;
 mod probes;
+mod route_search;
 mod routing;
 mod samples;
 mod variety;
@@ -28,14 +31,18 @@ use kctl_shared::rehearsal::RehearsalTask;
 use kctl_shared::spec::Failure;
 
 use crate::entities::Source;
+use crate::matching::draft::Scheme;
 use crate::plan::{Coverage, Origin, Plan, Request, Sample};
 use catalog::Catalog;
 use document::Contents;
 use gaps::{Gaps, Reason};
 use lookup::Lookup;
+use routing::Visit;
+use samples::Choice;
 
 pub use samples::MAX_SAMPLES;
 
+/// The plugins to rehearse.
 pub type Tasks = BTreeMap<PluginName, RehearsalTask>;
 
 /// Plans the rehearsal of the plugins in `tasks`.
@@ -50,7 +57,7 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
         .keys()
         .map(|plugin| (plugin.clone(), Coverage::default()))
         .collect();
-    let mut chosen = None;
+    let mut busiest_workspace = None;
     let mut highest_count = 0;
     for source in workspaces {
         let catalog = Catalog::read(source, tasks).await?;
@@ -60,10 +67,10 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
         let count: u32 = tasks.keys().map(|plugin| catalog.count(plugin)).sum();
         if count > highest_count {
             highest_count = count;
-            chosen = Some((source, catalog));
+            busiest_workspace = Some((source, catalog));
         }
     }
-    match chosen {
+    match busiest_workspace {
         Some((source, catalog)) => {
             plan_workspace(&Lookup::new(source, &catalog), tasks, coverage).await
         }
@@ -74,64 +81,73 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
     }
 }
 
+/// `coverage` comes with the number of each plugin's configurations in all workspaces.
 async fn plan_workspace(
     lookup: &Lookup<'_>,
     tasks: &Tasks,
     mut coverage: BTreeMap<PluginName, Coverage>,
 ) -> Result<Plan, Failure> {
     let mut contents = Contents::default();
-    let mut choices = Vec::new();
-    let mut probes = Vec::new();
+    let mut samples = Vec::new();
+    let mut probe_requests = Vec::new();
     for (plugin, coverage) in &mut coverage {
         let mut gaps = Gaps::default();
-        let count = lookup.catalog.count(plugin);
-        if count < coverage.configurations {
+        let configurations_here = lookup.catalog.count(plugin);
+        if configurations_here < coverage.configurations {
             gaps.add(Reason::OtherWorkspace, "other workspaces".into());
         }
-        if count > 0 {
-            choices.extend(samples::choose(lookup, plugin, &mut gaps).await?);
-            probes.extend(
-                probes::plan(
-                    lookup,
-                    plugin,
-                    &tasks[plugin].probes,
-                    &mut contents,
-                    &mut gaps,
-                )
-                .await?,
-            );
+        if configurations_here > 0 {
+            samples.extend(samples::choose(lookup, plugin, &mut gaps).await?);
+            let probes = &tasks[plugin].probes;
+            let requests = probes::plan(lookup, plugin, probes, &mut contents, &mut gaps).await?;
+            probe_requests.extend(requests);
         }
         coverage.gaps = gaps.describe(lookup).await?;
     }
 
-    let sampled_routes = choices.iter().map(|choice| &choice.route).collect();
-    let visits = routing::arrange(sampled_routes, &probes, &mut contents.routes);
-    let mut requests = Vec::new();
-    for choice in &choices {
-        let visit = &visits[choice.route.id()];
-        let sample = Sample {
-            route_id: visit.route_id.clone(),
-            consumer_id: choice.consumer_id.clone(),
-            configurations: choice.configurations,
-        };
-        contents.consumer_ids.extend(choice.consumer_id.clone());
-        requests.extend(visit.requests.iter().map(|request| Request {
-            plugin: choice.plugin.clone(),
-            origin: Origin::Generated(sample.clone()),
-            head: request.to_head(),
-            body: request.body().to_owned(),
-            is_https: request.is_https,
-        }));
-    }
-    requests.extend(probes);
-
+    let mut requests = plan_samples(&samples, &probe_requests, &mut contents);
+    requests.extend(probe_requests);
+    let document = contents.write_document(lookup).await?;
     Ok(Plan {
-        document: contents.write_document(lookup).await?,
+        document,
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
         secrets: Vec::new(),
     })
+}
+
+/// Returns the requests for `samples`, and adds their routes and consumers to `contents`.
+fn plan_samples(samples: &[Choice], probes: &[Request], contents: &mut Contents) -> Vec<Request> {
+    let sampled_routes = samples.iter().map(|sample| &sample.route);
+    let visits = routing::plan_visits(sampled_routes, probes, &contents.routes);
+    let mut requests = Vec::new();
+    for sample in samples {
+        let visit = &visits[&sample.route.real_id];
+        contents.add_route(visit.route.clone());
+        contents.consumer_ids.extend(sample.consumer_id.clone());
+        requests.extend(list_requests(sample, visit));
+    }
+    requests
+}
+
+fn list_requests(choice: &Choice, visit: &Visit) -> Vec<Request> {
+    let sample = Sample {
+        route_id: visit.route.id().to_owned(),
+        consumer_id: choice.consumer_id.clone(),
+        configurations: choice.configurations,
+    };
+    visit
+        .requests
+        .iter()
+        .map(|draft| Request {
+            plugin: choice.plugin.clone(),
+            origin: Origin::Generated(sample.clone()),
+            head: draft.to_head(),
+            body: draft.body().to_owned(),
+            is_https: draft.scheme == Scheme::Https,
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::routes::RouteKey;
 use rustc_hash::FxHashSet;
 
-use crate::matching::draft::{normalize, split_port};
+use crate::matching::url::{normalize, split_port};
 use group::{Candidate, Cohorts, Group};
 use index::PathIndex;
 use inventory::Entry;

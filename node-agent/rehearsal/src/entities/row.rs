@@ -1,4 +1,4 @@
-//! Reads the fields that many kinds of rows share.
+//! Reads the fields that many kinds of *rows* share. A row is the JSON of one of Kong's entities.
 
 use serde_json::Value;
 
@@ -9,6 +9,11 @@ pub const HTTP_PROTOCOLS: [&str; 6] = ["http", "https", "grpc", "grpcs", "ws", "
 
 pub fn id(row: &Value) -> &str {
     row["id"].as_str().unwrap_or_default()
+}
+
+/// Services and plugins are enabled unless they say otherwise.
+pub fn is_enabled(row: &Value) -> bool {
+    row["enabled"] != false
 }
 
 /// The id in a foreign key such as `service`.
@@ -25,7 +30,7 @@ pub fn texts(list: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a route or plugin has one of these protocols.
+/// Whether a route or plugin has one of these protocols. Without any, it has HTTP and HTTPS.
 pub fn has_protocol(row: &Value, wanted: &[&str]) -> bool {
     let mut protocols = texts(&row["protocols"]);
     if protocols.is_empty() {
@@ -34,11 +39,13 @@ pub fn has_protocol(row: &Value, wanted: &[&str]) -> bool {
     protocols.iter().any(|protocol| wanted.contains(protocol))
 }
 
+/// Names the entity for people: by its name, its username, or else its id.
 pub fn label(row: &Value) -> String {
     let name = row["name"].as_str().or(row["username"].as_str());
     printable(name.unwrap_or(id(row)))
 }
 
+/// Shortens `text`, and replaces the characters that could disturb a terminal.
 pub fn printable(text: &str) -> String {
     let is_printable = |c: char| c == ' ' || c.is_ascii_graphic() || c.is_alphanumeric();
     text.chars()

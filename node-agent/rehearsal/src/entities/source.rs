@@ -1,4 +1,5 @@
-//! The port through which the planner reads the entities of one workspace.
+//! The port through which this crate reads the entities of one workspace: from the Admin API, a
+//! declarative file or a data plane's cache. A *row* is the JSON of one entity.
 
 use std::ops::ControlFlow;
 
@@ -68,8 +69,13 @@ impl Kind {
             Self::KeyAuths | Self::BasicAuths | Self::HmacAuths | Self::Jwts
         )
     }
+
+    pub(super) fn from_table(table: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.table() == table)
+    }
 }
 
+/// The rows that a scan asks for. Services and consumers are given by id.
 #[derive(Clone, Copy, Debug)]
 pub enum Query<'a> {
     All(Kind),
@@ -79,6 +85,7 @@ pub enum Query<'a> {
     AclsOfConsumer(&'a str),
 }
 
+/// Gets each row of a scan, and says whether the scan goes on.
 pub type Visitor<'a> = dyn FnMut(Value) -> ControlFlow<()> + Send + 'a;
 
 #[async_trait]

@@ -1,4 +1,5 @@
-//! A [`Source`] in memory, for the rows of a declarative file or of a data plane's cache.
+//! A [`Source`] in memory, for the entities of a declarative file or of a data plane's cache. It
+//! keeps each as a *row*: the JSON that the Admin API would show.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ impl Store {
     /// Flattens a declarative configuration, and gives every entity an id.
     pub fn from_declarative(root: &Value) -> Self {
         let mut store = Self {
+            // Kong hashes a file's passwords, unless `_transform: false` says that they are hashed.
             has_plain_passwords: root["_transform"] != false,
             ..Self::default()
         };
@@ -43,22 +45,10 @@ impl Store {
             .map(|(position, entity)| choose_id(entity, position))
             .collect();
         for (entity, id) in entities.iter().zip(&ids) {
-            let Some(kind) = Kind::ALL
-                .into_iter()
-                .find(|kind| kind.table() == entity.kind)
-            else {
+            let Some(kind) = Kind::from_table(entity.kind) else {
                 continue;
             };
-            let mut row = Value::Object(entity.own_fields());
-            row["id"] = json!(id);
-            for field in ScopeKind::ALL.map(ScopeKind::as_str) {
-                if let Some(position) = entity.parent(field) {
-                    row[field] = json!({ "id": ids[position] });
-                } else if row[field].is_string() {
-                    // A plugin whose route is missing must not become a global one.
-                    row[field] = json!({ "id": row[field] });
-                }
-            }
+            let mut row = to_row(entity, id, &ids);
             if entities.has_old_format() {
                 mark_regex_paths(&mut row);
             }
@@ -92,23 +82,39 @@ impl Store {
     }
 }
 
+/// Takes the entity's id, or derives one from its position in the file.
 fn choose_id(entity: &Entity, position: usize) -> String {
-    // Ids derive from names, and the name of a vault is only its type.
+    // `entity.id` may derive from the name. A vault's name is its type, which several can share.
+    let is_id_unique = entity.kind != Kind::Vaults.table();
     match &entity.id {
-        Some(id) if entity.kind != Kind::Vaults.table() => id.clone(),
+        Some(id) if is_id_unique => id.clone(),
         _ => named_id("positions", &position.to_string()),
     }
 }
 
-/// Before format 3.0, any unusual character made a path a regular expression.
+/// Writes the entity with its id, and with a foreign key for each entity that it belongs to.
+fn to_row(entity: &Entity, id: &str, ids_by_position: &[String]) -> Value {
+    let mut row = Value::Object(entity.own_fields());
+    row["id"] = json!(id);
+    for field in ScopeKind::ALL.map(ScopeKind::as_str) {
+        if let Some(position) = entity.parent(field) {
+            row[field] = json!({ "id": ids_by_position[position] });
+        } else if row[field].is_string() {
+            // The file lacks the parent. Keep the reference, or a plugin would become global.
+            row[field] = json!({ "id": row[field] });
+        }
+    }
+    row
+}
+
+/// Puts `~` before the regular expressions among a route's paths, as Kong 3.0 writes them. Before
+/// that version, any unusual character made a path a regular expression.
 pub fn mark_regex_paths(row: &mut Value) {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_~/%".contains(c);
-    for path in row
-        .get_mut("paths")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    let Some(Value::Array(paths)) = row.get_mut("paths") else {
+        return;
+    };
+    for path in paths {
         if let Value::String(path) = path
             && !path.starts_with('~')
             && !path.chars().all(is_plain)
@@ -127,12 +133,10 @@ impl Source for Store {
             Query::RoutesOfService(id) => (Kind::Routes, Some(id)),
             Query::AclsOfConsumer(id) => (Kind::Acls, Some(id)),
         };
-        for row in self
-            .tables
-            .get(&kind)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-        {
+        let Some(rows) = self.tables.get(&kind) else {
+            return Ok(());
+        };
+        for row in rows.values() {
             let is_wanted = parent.is_none() || row.parent.as_deref() == parent;
             if is_wanted && visit(row.fields.to_value()).is_break() {
                 break;

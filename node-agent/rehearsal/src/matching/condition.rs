@@ -1,4 +1,5 @@
-//! The condition under which a route matches a request, for all of Kong's routers.
+//! The condition under which a route matches a request, for all of Kong's routers. A condition can
+//! test a request, and it can change a request so that it matches.
 
 use super::draft::{Draft, Field};
 use super::pattern::Pattern;
@@ -28,7 +29,8 @@ pub enum Test {
     Regex(Pattern),
 }
 
-/// In this order, "and" is the minimum and "or" is the maximum.
+/// Whether a request matches. It is `Maybe` where only Kong can tell, or where its routers differ.
+/// The variants are ordered so that "and" is the minimum and "or" is the maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Match {
     No,
@@ -53,13 +55,7 @@ impl Condition {
             Self::All(parts) => parts.iter().map(evaluate).min().unwrap_or(Match::Yes),
             Self::Any(parts) => parts.iter().map(evaluate).max().unwrap_or(Match::No),
             Self::Not(inner) => evaluate(inner).negate(),
-            Self::Test(field, case, test) => match (request.values(field).as_slice(), case) {
-                ([value], Case::Original) => test.evaluate(value),
-                ([value], Case::Lower) => test.evaluate(&value.to_lowercase()),
-                ([], _) if *field != Field::Port => Match::No,
-                // The routers disagree on the default port, and on repeated headers.
-                _ => Match::Maybe,
-            },
+            Self::Test(field, case, test) => test.evaluate_field(request, field, *case),
             Self::Unknown => Match::Maybe,
         }
     }
@@ -70,8 +66,14 @@ impl Condition {
             .any(|request| self.evaluate(request) != Match::No)
     }
 
-    /// Changes `request` to meet as much of the condition as it can. The result is sendable if
-    /// `request` is.
+    pub fn surely_matches_all(&self, requests: &[Draft]) -> bool {
+        requests
+            .iter()
+            .all(|request| self.evaluate(request) == Match::Yes)
+    }
+
+    /// Changes `request` to meet as much of the condition as it can. It makes no change that nginx
+    /// would reject, so the caller has to evaluate the result.
     pub fn fit(&self, request: Draft) -> Draft {
         match self {
             Self::All(parts) => parts
@@ -84,20 +86,13 @@ impl Condition {
                     .unwrap_or(request)
             }
             Self::Test(field, _, test) if self.evaluate(&request) != Match::Yes => {
-                let mut changed = request.clone();
-                if let Some(value) = test.example(field, &request) {
-                    changed.set(field, value);
-                }
-                if changed.is_sendable() {
-                    changed
-                } else {
-                    request
-                }
+                test.fit_field(&request, field).unwrap_or(request)
             }
             Self::Test(..) | Self::Not(_) | Self::Unknown => request,
         }
     }
 
+    /// The HTTP methods that the condition asks for.
     pub fn named_methods(&self) -> Vec<&str> {
         match self {
             Self::All(parts) | Self::Any(parts) => {
@@ -125,7 +120,29 @@ impl Test {
         }
     }
 
-    fn example(&self, field: &Field, request: &Draft) -> Option<String> {
+    fn evaluate_field(&self, request: &Draft, field: &Field, case: Case) -> Match {
+        match request.values(field).as_slice() {
+            // The routers disagree on whether a host without a port has the default one.
+            [] if *field == Field::Port => Match::Maybe,
+            [] => Match::No,
+            [value] => match case {
+                Case::Original => self.evaluate(value),
+                Case::Lower => self.evaluate(&value.to_lowercase()),
+            },
+            // They also disagree on a repeated header.
+            _ => Match::Maybe,
+        }
+    }
+
+    /// Returns `request` with a value in `field` that should pass the test, if that can be sent.
+    fn fit_field(&self, request: &Draft, field: &Field) -> Option<Draft> {
+        let mut changed = request.clone();
+        changed.set(field, self.invent_value(field, request)?);
+        changed.is_sendable().then_some(changed)
+    }
+
+    /// The fillers `a` and `test` take the place of a wildcard, as in `*.example` and `example.*`.
+    fn invent_value(&self, field: &Field, request: &Draft) -> Option<String> {
         Some(match (self, field) {
             (Self::Regex(pattern), _) => pattern.example()?,
             (Self::Prefix(text), Field::Host) => format!("{text}test"),

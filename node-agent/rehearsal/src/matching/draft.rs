@@ -1,16 +1,36 @@
-//! A request as the router sees it.
-
-use std::borrow::Cow;
+//! A *draft*: a request, split into the fields that Kong's router tests. The planner starts with a
+//! plain draft and sets fields until a route matches. It also reads the user's own requests, the
+//! *probes*, as drafts to find their routes.
 
 use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
+
+use super::url::{normalize, split_port};
 
 const DEFAULT_HOST: &str = "localhost";
 const BODY: &str = r#"{"name":"example","count":1}"#;
 /// Well below the longest line that nginx accepts.
 const MAX_LINE_BYTES: usize = 4096;
-/// Kong leaves these characters of a path percent-encoded.
-const RESERVED: &[u8] = b"!*'();:@&=+$,/?%#[]";
+
+/// nginx answers these methods itself.
+const REJECTED_METHODS: [&str; 2] = ["CONNECT", "TRACE"];
+/// The HTTP client writes these headers itself.
+const FRAMING_HEADERS: [&str; 3] = ["host", "content-length", "transfer-encoding"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Field {
@@ -28,7 +48,7 @@ pub enum Field {
 #[derive(Clone, Debug)]
 pub struct Draft {
     pub method: String,
-    pub is_https: bool,
+    pub scheme: Scheme,
     pub host: String,
     pub port: Option<String>,
     pub path: String,
@@ -39,10 +59,10 @@ pub struct Draft {
 
 impl Draft {
     /// The request of an ordinary client for `/`.
-    pub fn new(method: &str, is_https: bool) -> Self {
+    pub fn new(method: &str, scheme: Scheme) -> Self {
         let mut draft = Self {
             method: method.to_owned(),
-            is_https,
+            scheme,
             host: DEFAULT_HOST.into(),
             port: None,
             path: "/".into(),
@@ -60,7 +80,7 @@ impl Draft {
         draft
     }
 
-    pub fn from_probe(probe: &Probe, is_https: bool) -> Self {
+    pub fn from_probe(probe: &Probe, scheme: Scheme) -> Self {
         let (path, query) = probe.path.split_once('?').unwrap_or((&probe.path, ""));
         let (hosts, headers): (Vec<_>, Vec<_>) = probe
             .headers
@@ -68,19 +88,13 @@ impl Draft {
             .cloned()
             .partition(|(name, _)| name == "host");
         let (host, port) = split_port(hosts.first().map_or(DEFAULT_HOST, |(_, host)| host));
-        let decode_argument = |text: &str| decode(&text.replace('+', " "));
-        let arguments = query
-            .split('&')
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         Self {
             method: probe.method.clone(),
-            is_https,
+            scheme,
             host: host.to_owned(),
             port: port.map(str::to_owned),
             path: path.to_owned(),
-            query: arguments
-                .map(|(name, value)| (decode_argument(name), decode_argument(value)))
-                .collect(),
+            query: parse_query(query),
             headers,
         }
     }
@@ -88,8 +102,8 @@ impl Draft {
     /// The forms in which a router may see a probe: over both schemes, as written and normalized.
     pub fn variants_of(probe: &Probe) -> Vec<Self> {
         let mut variants = Vec::new();
-        for is_https in [false, true] {
-            let written = Self::from_probe(probe, is_https);
+        for scheme in [Scheme::Http, Scheme::Https] {
+            let written = Self::from_probe(probe, scheme);
             variants.push(Self {
                 host: written.host.to_lowercase(),
                 path: normalize(&written.path).into_owned(),
@@ -100,10 +114,11 @@ impl Draft {
         variants
     }
 
+    /// The values of a field. A header or a query argument may have none, or several.
     pub fn values(&self, field: &Field) -> Vec<&str> {
         match field {
             Field::Method => vec![&self.method],
-            Field::Scheme => vec![if self.is_https { "https" } else { "http" }],
+            Field::Scheme => vec![self.scheme.as_str()],
             Field::Host => vec![&self.host],
             Field::Port => self.port.as_deref().into_iter().collect(),
             Field::Path => vec![&self.path],
@@ -112,11 +127,12 @@ impl Draft {
         }
     }
 
-    /// Sets a field. The method stays, because the caller has chosen it.
+    /// Sets a field. The method stays, and so does HTTPS, because the caller has chosen them.
     pub fn set(&mut self, field: &Field, value: String) {
         match field {
             Field::Method => {}
-            Field::Scheme => self.is_https |= value == "https",
+            Field::Scheme if value == "https" => self.scheme = Scheme::Https,
+            Field::Scheme => {}
             Field::Host => self.host = value,
             Field::Port => self.port = Some(value),
             Field::Path if value.starts_with('/') => self.path = value,
@@ -135,24 +151,11 @@ impl Draft {
 
     /// Whether nginx accepts the request, and passes it to the router unchanged.
     pub fn is_sendable(&self) -> bool {
-        let is_plain_header = |(name, value): &(String, String)| {
-            let is_framing =
-                ["host", "content-length", "transfer-encoding"].contains(&name.as_str());
-            !is_framing
-                && is_made_of(name, "-_.")
-                && is_made_of(value, " -_.~/:;,=+*@()\"")
-                && value.trim() == value
-        };
-        !["CONNECT", "TRACE"].contains(&self.method.as_str())
-            && is_made_of(&self.method, "")
-            && self.host.split('.').all(|label| is_made_of(label, "-_"))
-            && is_made_of(&self.path, "-_.~/:;,=+*@()!$&'")
-            && normalize(&self.path) == self.path
-            && self
-                .query
-                .iter()
-                .all(|(name, value)| is_made_of(name, "-_.") && is_made_of(value, "-_.~/:,"))
-            && self.headers.iter().all(is_plain_header)
+        is_sendable_method(&self.method)
+            && is_sendable_host(&self.host)
+            && is_sendable_path(&self.path)
+            && self.query.iter().all(is_sendable_argument)
+            && self.headers.iter().all(is_sendable_header)
     }
 
     /// The value of the `Host` header.
@@ -170,6 +173,7 @@ impl Draft {
         }
     }
 
+    /// The method, target and headers to send.
     pub fn to_head(&self) -> Probe {
         let mut path = self.path.clone();
         for (index, (name, value)) in self.query.iter().enumerate() {
@@ -187,15 +191,6 @@ impl Draft {
     }
 }
 
-pub fn split_port(authority: &str) -> (&str, Option<&str>) {
-    let before_digits = authority.trim_end_matches(|c: char| c.is_ascii_digit());
-    let port = &authority[before_digits.len()..];
-    match before_digits.strip_suffix(':') {
-        Some(host) if port.parse::<u16>().is_ok() => (host, Some(port)),
-        _ => (authority, None),
-    }
-}
-
 fn values_of(pairs: &[(String, String)], is_wanted: impl Fn(&str) -> bool) -> Vec<&str> {
     pairs
         .iter()
@@ -209,6 +204,29 @@ fn is_same_header(one: &str, other: &str) -> bool {
     one.split(['-', '_']).eq(other.split(['-', '_']))
 }
 
+fn is_sendable_method(method: &str) -> bool {
+    !REJECTED_METHODS.contains(&method) && is_made_of(method, "")
+}
+
+fn is_sendable_host(host: &str) -> bool {
+    host.split('.').all(|label| is_made_of(label, "-_"))
+}
+
+fn is_sendable_path(path: &str) -> bool {
+    is_made_of(path, "-_.~/:;,=+*@()!$&'") && normalize(path) == path
+}
+
+fn is_sendable_argument((name, value): &(String, String)) -> bool {
+    is_made_of(name, "-_.") && is_made_of(value, "-_.~/:,")
+}
+
+fn is_sendable_header((name, value): &(String, String)) -> bool {
+    let is_good_name = is_made_of(name, "-_.") && !FRAMING_HEADERS.contains(&name.as_str());
+    let is_good_value = is_made_of(value, " -_.~/:;,=+*@()\"") && value.trim() == value;
+    is_good_name && is_good_value
+}
+
+/// Whether `text` has only letters, digits and `punctuation`, and is neither empty nor too long.
 fn is_made_of(text: &str, punctuation: &str) -> bool {
     (1..=MAX_LINE_BYTES).contains(&text.len())
         && text
@@ -216,52 +234,15 @@ fn is_made_of(text: &str, punctuation: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
-fn decode(text: &str) -> String {
-    percent_decode_str(text).decode_utf8_lossy().into_owned()
+fn parse_query(query: &str) -> Vec<(String, String)> {
+    query
+        .split('&')
+        .map(|argument| argument.split_once('=').unwrap_or((argument, "")))
+        .map(|(name, value)| (decode_argument(name), decode_argument(value)))
+        .collect()
 }
 
-fn decode_unreserved(path: &str) -> String {
-    let mut decoded = Vec::with_capacity(path.len());
-    let mut rest = path;
-    while let Some(at) = rest.find('%') {
-        decoded.extend(rest[..at].bytes());
-        let escape = rest
-            .get(at..at + 3)
-            .filter(|escape| escape.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit()))
-            .unwrap_or("%");
-        match u8::from_str_radix(&escape[1..], 16) {
-            Ok(byte) if !RESERVED.contains(&byte) => decoded.push(byte),
-            _ => decoded.extend(escape.bytes().map(|byte| byte.to_ascii_uppercase())),
-        }
-        rest = &rest[at + escape.len()..];
-    }
-    decoded.extend(rest.bytes());
-    String::from_utf8_lossy(&decoded).into_owned()
-}
-
-/// Decodes a path as Kong does, and resolves its empty segments and dots.
-pub fn normalize(path: &str) -> Cow<'_, str> {
-    let bytes = path.as_bytes();
-    // This runs for each logged request, so a quick search comes before the exact one.
-    let has_escape_or_dot = memchr::memchr2(b'%', b'.', bytes).is_some();
-    let may_change = |pair: &[u8]| matches!(pair, [b'%', _] | [b'/', b'.']);
-    let is_unusual = path.contains("//") || (has_escape_or_dot && bytes.windows(2).any(may_change));
-    if !is_unusual {
-        return path.into();
-    }
-    let decoded = decode_unreserved(path);
-    let mut segments = Vec::new();
-    for segment in decoded.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => {
-                segments.pop();
-            }
-            _ => segments.push(segment),
-        }
-    }
-    if matches!(decoded.rsplit('/').next(), Some("" | "." | "..")) {
-        segments.push("");
-    }
-    format!("/{}", segments.join("/")).into()
+fn decode_argument(text: &str) -> String {
+    let text = text.replace('+', " ");
+    percent_decode_str(&text).decode_utf8_lossy().into_owned()
 }

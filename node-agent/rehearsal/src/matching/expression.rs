@@ -1,5 +1,11 @@
-//! Parses the language of Kong's expressions router. Unfamiliar parts become
-//! [`Condition::Unknown`].
+//! Parses the language of Kong's expressions router, such as `http.method == "GET" && (http.path ^=
+//! "/a" || lower(http.host) == "b")`.
+//!
+//! - A *predicate* compares a field with a value.
+//! - A *term* is a predicate, a negated term, or a chain in parentheses.
+//! - A *chain* is a list of terms, joined by `&&` or by `||`.
+//!
+//! Unfamiliar parts become [`Condition::Unknown`].
 
 use super::condition::{Case, Condition, Test};
 use super::draft::Field;
@@ -20,6 +26,7 @@ pub fn parse(text: &str) -> Condition {
     }
 }
 
+/// Each `read_` method consumes its part, and returns `None` for a syntax that it does not know.
 struct Parser<'a> {
     rest: &'a str,
 }
@@ -55,40 +62,30 @@ impl<'a> Parser<'a> {
     }
 
     fn read_predicate(&mut self) -> Option<Condition> {
-        let mut case = Case::Original;
-        let mut name = self.read_word()?;
-        // The functions `lower` and `any` may wrap the field.
-        while self.skip("(") {
-            if name == "lower" {
-                case = Case::Lower;
-            }
-            name = self.read_word()?;
-        }
-        while self.skip(")") {}
+        let (name, case) = self.read_field_name()?;
         let operator = OPERATORS.into_iter().find(|operator| self.skip(operator))?;
         let value = self.read_value()?;
-
-        let Some(field) = parse_field(name) else {
-            return Some(Condition::Unknown);
-        };
-        let test = |test| Condition::Test(field.clone(), case, test);
-        Some(match operator {
-            "==" => test(Test::Equals(value)),
-            "^=" => test(Test::Prefix(value)),
-            "=^" => test(Test::Suffix(value)),
-            "contains" => test(Test::Contains(value)),
-            "~" => test(Test::Regex(Pattern::new(value))),
-            "!=" => {
-                let is_present = test(Test::Contains(String::new()));
-                Condition::All(vec![
-                    is_present,
-                    Condition::Not(test(Test::Equals(value)).into()),
-                ])
-            }
-            _ => Condition::Unknown,
+        Some(match parse_field(name) {
+            Some(field) => build_predicate(&field, case, operator, value),
+            None => Condition::Unknown,
         })
     }
 
+    /// Reads the name of a field, which the functions `lower` and `any` may wrap.
+    fn read_field_name(&mut self) -> Option<(&'a str, Case)> {
+        let mut case = Case::Original;
+        let mut word = self.read_word()?;
+        while self.skip("(") {
+            if word == "lower" {
+                case = Case::Lower;
+            }
+            word = self.read_word()?;
+        }
+        while self.skip(")") {}
+        Some((word, case))
+    }
+
+    /// Reads a raw string, a bare word or a quoted string.
     fn read_value(&mut self) -> Option<String> {
         if self.skip("r#\"") {
             let (value, rest) = self.rest.split_once("\"#")?;
@@ -114,7 +111,7 @@ impl<'a> Parser<'a> {
         (!word.is_empty()).then_some(word)
     }
 
-    /// Skips white space, and then `token` if it is next.
+    /// Skips white space, and then `token` if it is next. Returns whether it was.
     fn skip(&mut self, token: &str) -> bool {
         let text = self.rest.trim_start();
         self.rest = text.strip_prefix(token).unwrap_or(text);
@@ -122,6 +119,25 @@ impl<'a> Parser<'a> {
     }
 }
 
+fn build_predicate(field: &Field, case: Case, operator: &str, value: String) -> Condition {
+    let require = |test| Condition::Test(field.clone(), case, test);
+    match operator {
+        "==" => require(Test::Equals(value)),
+        "^=" => require(Test::Prefix(value)),
+        "=^" => require(Test::Suffix(value)),
+        "contains" => require(Test::Contains(value)),
+        "~" => require(Test::Regex(Pattern::new(value))),
+        // In Kong, a missing field fails `!=` too. Any value contains the empty text.
+        "!=" => {
+            let is_present = require(Test::Contains(String::new()));
+            let is_equal = require(Test::Equals(value));
+            Condition::All(vec![is_present, Condition::Not(is_equal.into())])
+        }
+        _ => Condition::Unknown,
+    }
+}
+
+/// `None` for a field that kctl cannot choose freely, such as the client's address.
 fn parse_field(name: &str) -> Option<Field> {
     Some(match name {
         "http.method" => Field::Method,

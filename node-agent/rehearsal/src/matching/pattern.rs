@@ -11,7 +11,8 @@ const MAX_EXAMPLE_BYTES: usize = 1024;
 /// The characters that stand for a class, the most ordinary first.
 const PREFERRED: &[u8] = b"a1bcdefghijklmnopqrstuvwxyz234567890ABCDEFGHIJKLMNOPQRSTUVWXYZ-_/.";
 
-/// Texts that every value has which matches a pattern.
+/// The fixed texts that every match of a pattern contains. `^/v\d+/orders` has the start `/v` and
+/// the inner text `/orders`.
 #[derive(Default)]
 pub struct Literals {
     pub start: Vec<u8>,
@@ -19,10 +20,17 @@ pub struct Literals {
 }
 
 #[derive(Clone, Debug)]
+enum Compiled {
+    Regex(Regex),
+    /// The pattern has syntax that only Kong's PCRE knows, such as a lookahead.
+    Unsupported,
+}
+
+#[derive(Clone, Debug)]
 pub struct Pattern {
     text: String,
-    /// `None` inside for syntax that only PCRE has, such as a lookahead.
-    compiled: OnceCell<Option<Regex>>,
+    /// Filled at the first use.
+    compiled: OnceCell<Compiled>,
 }
 
 impl Pattern {
@@ -37,35 +45,48 @@ impl Pattern {
         &self.text
     }
 
-    /// `None` if only Kong can tell.
+    /// Whether `value` matches; `None` if only Kong can tell.
     pub fn matches(&self, value: &str) -> Option<bool> {
-        let is_compiled = matches!(self.compiled.get(), Some(Some(_)));
-        // This spares a probe the compilation of thousands of patterns.
-        if (!is_compiled || !value.is_ascii()) && !value.starts_with(self.literal_prefix()) {
+        if let Some(Compiled::Regex(regex)) = self.compiled.get()
+            && value.is_ascii()
+        {
+            return Some(regex.is_match(value.as_bytes()));
+        }
+        // A gateway may have thousands of patterns. This rules out most without compiling them.
+        if !value.starts_with(self.literal_prefix()) {
             return Some(false);
         }
-        let regex = self
-            .compiled
-            .get_or_init(|| RegexBuilder::new(&self.text).unicode(false).build().ok());
-        // Kong's routers disagree on whether they match bytes or characters.
-        value
-            .is_ascii()
-            .then_some(regex.as_ref()?.is_match(value.as_bytes()))
+        match self.compiled.get_or_init(|| Self::compile(&self.text)) {
+            Compiled::Unsupported => None,
+            // Kong's routers disagree on whether they match bytes or characters.
+            Compiled::Regex(_) if !value.is_ascii() => None,
+            Compiled::Regex(regex) => Some(regex.is_match(value.as_bytes())),
+        }
     }
 
-    /// A text with which every match begins.
+    fn compile(pattern: &str) -> Compiled {
+        match RegexBuilder::new(pattern).unicode(false).build() {
+            Ok(regex) => Compiled::Regex(regex),
+            Err(_) => Compiled::Unsupported,
+        }
+    }
+
+    /// A text with which every match begins; it may be empty. This needs no parser.
     fn literal_prefix(&self) -> &str {
-        let Some(text) = self
-            .text
-            .strip_prefix('^')
-            .filter(|text| !text.contains('|'))
-        else {
+        let Some(anchored) = self.text.strip_prefix('^') else {
             return "";
         };
+        if anchored.contains('|') {
+            return "";
+        }
         let rest =
-            text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "/-_".contains(c));
-        let is_last_optional = rest.starts_with(['?', '*', '{']);
-        &text[..(text.len() - rest.len()).saturating_sub(is_last_optional.into())]
+            anchored.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "/-_".contains(c));
+        let mut length = anchored.len() - rest.len();
+        // A quantifier can make the last character optional, as in `/items?`.
+        if rest.starts_with(['?', '*', '{']) {
+            length = length.saturating_sub(1);
+        }
+        &anchored[..length]
     }
 
     /// Invents a short text. It ignores assertions such as `\b`, so the caller checks the match.
@@ -81,14 +102,14 @@ impl Pattern {
         let Some(tree) = self.parse() else {
             return literals;
         };
-        let mut is_at_start = false;
+        let mut follows_start_anchor = false;
         for part in list_sequence(&tree) {
             match part {
-                HirKind::Literal(text) if is_at_start => literals.start = text.0.to_vec(),
+                HirKind::Literal(text) if follows_start_anchor => literals.start = text.0.to_vec(),
                 HirKind::Literal(text) => literals.inner.push(text.0.to_vec()),
                 _ => {}
             }
-            is_at_start = matches!(part, HirKind::Look(Look::Start));
+            follows_start_anchor = matches!(part, HirKind::Look(Look::Start));
         }
         literals
     }
@@ -127,14 +148,18 @@ fn example_of(tree: &Hir) -> Option<Vec<u8>> {
                 .concat(),
         ),
         HirKind::Repetition(repetition) => {
-            // An empty `.*` between two slashes would give a path that Kong normalizes.
-            let count = repetition.min.max(repetition.max.is_none().into()) as usize;
+            let count = match repetition.max {
+                Some(_) => repetition.min as usize,
+                // An empty `.*` between two slashes would give a path that Kong normalizes.
+                None => repetition.min.max(1) as usize,
+            };
             let once = example_of(&repetition.sub)?;
             (once.len().saturating_mul(count) <= MAX_EXAMPLE_BYTES).then(|| once.repeat(count))
         }
     }
 }
 
+/// Chooses a printable character of a class such as `[^/]`.
 fn member_of(class: &Class) -> Option<u8> {
     let bytes = match class {
         Class::Bytes(bytes) => bytes.clone(),

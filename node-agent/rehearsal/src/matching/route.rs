@@ -1,12 +1,14 @@
-//! A route, and the condition that its fields express.
+//! One of Kong's routes, and the condition under which it matches a request. A route has either an
+//! *expression*, or *matchers*: lists of methods, hosts, headers and paths.
 
 use kctl_kong_config::Scope;
 use serde_json::{Map, Value, json};
 
 use super::condition::{Case, Condition, Test};
-use super::draft::{Draft, Field, split_port};
+use super::draft::{Draft, Field};
 use super::expression;
 use super::pattern::Pattern;
+use super::url::split_port;
 use crate::entities::row;
 
 /// The fields by which a route without an expression matches HTTP requests.
@@ -14,17 +16,17 @@ pub const MATCHERS: [&str; 4] = ["methods", "hosts", "headers", "paths"];
 
 #[derive(Clone)]
 pub struct Route {
-    /// As the document will have it.
+    /// Its JSON. The planner may edit it, even the id, before a rehearsal's Kong loads it.
     pub row: Value,
-    /// Its id on the gateway. A copy has another one in its row.
+    /// Its id on the real gateway.
     pub real_id: String,
     pub label: String,
-    /// The row lacks them, because the requests of a rehearsal have no TLS handshake.
+    /// The TLS server names that it demands on the real gateway.
     snis: Value,
 }
 
 impl Route {
-    /// The route as the gateway has it, with the SNIs in its row.
+    /// The route as the real gateway has it.
     pub fn unchanged(row: Value) -> Self {
         Self {
             real_id: row::id(&row).to_owned(),
@@ -34,20 +36,23 @@ impl Route {
         }
     }
 
-    /// The route as a rehearsal needs it.
-    pub fn new(row: Value) -> Self {
+    /// The route without its SNIs, because the requests of a rehearsal have no TLS handshake.
+    pub fn for_rehearsal(row: Value) -> Self {
         let mut route = Self::unchanged(row);
         route.row["snis"] = Value::Null;
+        // Kong rejects a route that has nothing left to match by.
         if route.expression().is_none() && route.matcher_count() == 0 {
             route.row["paths"] = json!(["/"]);
         }
         route
     }
 
+    /// Its id in `row`.
     pub fn id(&self) -> &str {
         row::id(&self.row)
     }
 
+    /// The route and its service, as plugin configurations refer to them.
     pub fn scope(&self) -> Scope {
         Scope {
             route: Some(self.real_id.clone()),
@@ -68,7 +73,7 @@ impl Route {
         self.row["expression"].as_str()
     }
 
-    /// `None` without an expression. Kong tries such routes last.
+    /// The priority of its expression. Kong tries routes without one last, and `None` sorts lowest.
     pub fn priority(&self) -> Option<u64> {
         self.expression()
             .map(|_| self.row["priority"].as_u64().unwrap_or_default())
@@ -78,11 +83,19 @@ impl Route {
         self.row["headers"].as_object().map_or(0, Map::len)
     }
 
+    /// How many kinds of matchers it has.
     pub fn matcher_count(&self) -> usize {
-        let lists = MATCHERS
+        MATCHERS
             .iter()
-            .filter(|field| !row::texts(&self.row[**field]).is_empty());
-        lists.count() + usize::from(self.header_count() > 0)
+            .filter(|field| self.has_matcher(field))
+            .count()
+    }
+
+    fn has_matcher(&self, field: &str) -> bool {
+        match field {
+            "headers" => self.header_count() > 0,
+            list => !row::texts(&self.row[list]).is_empty(),
+        }
     }
 
     pub fn has_regex_path(&self) -> bool {
@@ -118,14 +131,16 @@ impl Route {
         for (name, values) in self.row["headers"].as_object().into_iter().flatten() {
             parts.push(header_condition(name, values));
         }
-        if self.row["sources"][0].is_object() || self.row["destinations"][0].is_object() {
+        let tests_ip_addresses =
+            self.row["sources"][0].is_object() || self.row["destinations"][0].is_object();
+        if tests_ip_addresses {
             parts.push(Condition::Unknown);
         }
         Condition::All(parts)
     }
 }
 
-/// An empty list matches every request.
+/// The condition that one item of `list` matches. An empty list matches every request.
 fn any_of(list: &Value, to_condition: impl Fn(&str) -> Condition) -> Condition {
     let parts: Vec<_> = row::texts(list).into_iter().map(to_condition).collect();
     if parts.is_empty() {
@@ -139,6 +154,7 @@ fn equals(field: Field, value: &str) -> Condition {
     Condition::Test(field, Case::Original, Test::Equals(value.into()))
 }
 
+/// A host may begin or end with the wildcard `*`, and may have a port.
 fn host_condition(authority: &str) -> Condition {
     let (host, port) = split_port(authority);
     let test = match (host.strip_prefix('*'), host.strip_suffix('*')) {
@@ -151,6 +167,7 @@ fn host_condition(authority: &str) -> Condition {
     Condition::All(parts)
 }
 
+/// A path is a prefix, or a regular expression after `~`. Kong anchors that at the start.
 fn path_condition(path: &str) -> Condition {
     let test = match path.strip_prefix('~') {
         Some(regex) => Test::Regex(Pattern::new(format!("^{}", regex.trim_start_matches('^')))),
@@ -159,6 +176,7 @@ fn path_condition(path: &str) -> Condition {
     Condition::Test(Field::Path, Case::Original, test)
 }
 
+/// Kong ignores the case of a header's value. `~*` marks a regular expression.
 fn header_condition(name: &str, values: &Value) -> Condition {
     any_of(values, |value| {
         let lower = value.to_lowercase();

@@ -42,7 +42,7 @@ const UPSTREAMS: &[&str] = &[
 /// Parts of the names of plugins that demand credentials.
 const AUTH_WORDS: [&str; 6] = ["auth", "jwt", "acl", "oidc", "openid", "saml"];
 
-/// Whether the document leaves the plugin out, unless it is the upgraded one.
+/// Whether a rehearsal runs without this plugin, unless it is the upgraded one.
 pub fn is_left_out(plugin: &str) -> bool {
     OBSERVING.contains(&plugin) || STATEFUL.contains(&plugin) || UPSTREAMS.contains(&plugin)
 }

@@ -1,4 +1,7 @@
-//! All enabled plugin configurations of a workspace, from one scan.
+//! The *catalog*: all enabled plugin configurations of a workspace, read in one scan.
+//!
+//! A *scope* is a route, service and consumer, each of them optional. A configuration's scope says
+//! where it applies; the empty scope is global. A request's scope says what it has matched.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -22,20 +25,26 @@ const CONFIG_BYTES: usize = 500;
 const VAULT_SCHEME: &str = "{vault://";
 const ENV_VAULT: &str = "env";
 
+/// One plugin configuration.
 pub struct Config {
     pub id: String,
     pub plugin: String,
     pub instance_name: Option<String>,
-    /// With ids.
+    /// It names entities by their ids.
     pub scope: Scope,
     /// Kong runs a plugin for HTTP requests if it has any protocol of nginx's HTTP subsystem.
     pub is_http: bool,
     /// The fields that decide its behavior, as JSON with sorted keys. Equal configurations share
-    /// the text. `None` for a plugin that the document leaves out.
+    /// the text. `None` if it [is left out](Self::is_left_out).
     pub settings: Option<Arc<str>>,
 }
 
 impl Config {
+    /// Whether the rehearsal runs without this plugin, as it does without loggers and rate limits.
+    pub fn is_left_out(&self) -> bool {
+        self.settings.is_none()
+    }
+
     pub fn parse_settings(&self) -> Value {
         self.settings
             .as_deref()
@@ -54,6 +63,7 @@ impl Config {
 pub struct Catalog {
     by_scope: BTreeMap<Scope, Vec<Config>>,
     distinct_settings: HashSet<Arc<str>>,
+    /// Its estimated memory.
     bytes: usize,
     /// The rows of the vaults that read environment variables.
     pub env_vaults: Vec<Value>,
@@ -63,7 +73,7 @@ impl Catalog {
     pub async fn read(source: &dyn Source, tasks: &Tasks) -> Result<Self, Failure> {
         let mut catalog = Self::default();
         let mut add = |row: Value| {
-            if row["enabled"] != false {
+            if row::is_enabled(&row) {
                 catalog.add(row, tasks);
             }
             stop_if(catalog.bytes > MAX_BYTES)
@@ -138,14 +148,7 @@ impl Catalog {
 
     /// The configurations that match an HTTP request with this route, service and consumer.
     pub fn matching(&self, request: &Scope) -> Vec<&Config> {
-        let mut scopes = vec![Scope::default()];
-        for (kind, id) in request.parts() {
-            for mut narrower in scopes.clone() {
-                narrower.set(kind, Some(id.to_owned()));
-                scopes.push(narrower);
-            }
-        }
-        scopes
+        list_covering_scopes(request)
             .iter()
             .filter_map(|scope| self.by_scope.get(scope))
             .flatten()
@@ -153,6 +156,7 @@ impl Catalog {
             .collect()
     }
 
+    /// The names of the plugins that run for such a request.
     pub fn plugins_at(&self, request: &Scope) -> BTreeSet<&str> {
         self.matching(request)
             .into_iter()
@@ -160,24 +164,21 @@ impl Catalog {
             .collect()
     }
 
-    /// Whether Kong uses `config` on this route and service, and not a more specific one.
-    pub fn is_effective(&self, config: &Config, place: &Scope) -> bool {
-        let place = Scope {
+    /// Whether Kong uses `config` on this route and service. Of a plugin's matching configurations,
+    /// it uses only the most specific.
+    pub fn is_effective(&self, config: &Config, route_and_service: &Scope) -> bool {
+        // A consumer's configuration is tested with a request of that consumer.
+        let request = Scope {
             consumer: config.scope.consumer.clone(),
-            ..place.clone()
+            ..route_and_service.clone()
         };
-        let rivals = self
-            .matching(&place)
+        let matching_scopes: Vec<Scope> = self
+            .matching(&request)
             .into_iter()
-            .filter(|other| other.plugin == config.plugin);
-        let scopes: Vec<Scope> = rivals.map(|other| other.scope.clone()).collect();
-        let request = effective::Request {
-            service: place.service,
-            route: place.route,
-            consumer: place.consumer,
-            consumer_groups: Vec::new(),
-        };
-        effective(&scopes, &request).is_some_and(|found| scopes[found.winner] == config.scope)
+            .filter(|other| other.plugin == config.plugin)
+            .map(|other| other.scope.clone())
+            .collect();
+        find_most_specific(&matching_scopes, request) == Some(&config.scope)
     }
 
     /// Whether `config` refers to a vault other than the environment.
@@ -196,6 +197,30 @@ impl Catalog {
     }
 }
 
+/// The scopes whose configurations apply to `request`: every subset of its parts. For a route with
+/// a service, these are the global scope, the service, the route, and both together.
+fn list_covering_scopes(request: &Scope) -> Vec<Scope> {
+    let mut scopes = vec![Scope::default()];
+    for (kind, id) in request.parts() {
+        for mut narrower in scopes.clone() {
+            narrower.set(kind, Some(id.to_owned()));
+            scopes.push(narrower);
+        }
+    }
+    scopes
+}
+
+fn find_most_specific(scopes: &[Scope], request: Scope) -> Option<&Scope> {
+    let request = effective::Request {
+        service: request.service,
+        route: request.route,
+        consumer: request.consumer,
+        consumer_groups: Vec::new(),
+    };
+    effective(scopes, &request).map(|found| &scopes[found.winner])
+}
+
+/// The `aws` of `{vault://aws/key}`.
 fn vault_name(value: &Value) -> Option<&str> {
     if !is_vault_reference(value) {
         return None;

@@ -1,4 +1,5 @@
-//! Finds the stored credentials that a probe presents to Kong's own auth plugins.
+//! Finds the stored credentials that a *probe*, a request that the user gave, presents to Kong's
+//! own auth plugins. The rehearsal's Kongs get only these credentials.
 
 use std::collections::BTreeSet;
 
@@ -7,30 +8,47 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kctl_shared::probe::Probe;
 use serde_json::Value;
 
-use super::catalog::Config;
 use super::gaps::Reason;
 use super::lookup::Lookup;
 use crate::entities::row;
 use crate::entities::{Kind, Query, stop_if};
-use crate::matching::draft::{Draft, Field};
+use crate::matching::draft::{Draft, Field, Scheme};
 use crate::matching::route::Route;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.
 pub const MAX_SCANNED_KEYS: usize = 20_000;
 
-/// Finds the rows of the probe's credentials. It drops the source's errors, which may quote a
-/// username.
+/// A credential as Kong stores it.
+pub struct Credential {
+    pub kind: Kind,
+    pub row: Value,
+}
+
+impl Credential {
+    pub fn consumer_id(&self) -> Option<&str> {
+        row::parent(&self.row, "consumer")
+    }
+}
+
+/// Finds the credentials that the auth plugins of `routes` would look up for `probe`.
+///
+/// # Errors
+/// The reason why the probe cannot be rehearsed. It lacks Kong's error, which may quote a username.
 pub async fn find(
     lookup: &Lookup<'_>,
     probe: &Probe,
     routes: &[Route],
-) -> Result<Vec<(Kind, Value)>, Reason> {
-    let request = Draft::from_probe(probe, false);
+) -> Result<Vec<Credential>, Reason> {
+    let request = Draft::from_probe(probe, Scheme::Http);
     let mut presented = BTreeSet::new();
     for route in routes {
         for config in lookup.catalog.matching(&route.scope()) {
-            presented.extend(list_presented(config, &request));
+            let fields = &config.parse_settings()["config"];
+            if let Some(kind) = guess_kind(&config.plugin, fields) {
+                let keys = list_keys(kind, fields, &request);
+                presented.extend(keys.into_iter().map(|key| (kind, key)));
+            }
         }
     }
 
@@ -43,7 +61,7 @@ pub async fn find(
                 .await
                 .map_err(|_| Reason::UnreadableCredentials)?,
         };
-        found.extend(row.map(|row| (kind, row)));
+        found.extend(row.map(|row| Credential { kind, row }));
     }
     Ok(found)
 }
@@ -67,37 +85,41 @@ async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, R
     Ok(found)
 }
 
-/// The keys or usernames by which this plugin would look up a credential. A fork of a bundled
-/// plugin usually keeps a part of its name, or its fields.
-fn list_presented(config: &Config, request: &Draft) -> Vec<(Kind, String)> {
-    let settings = config.parse_settings();
-    let fields = &settings["config"];
+/// Guesses which kind of credential a plugin checks. A fork of a bundled plugin usually keeps a
+/// part of its name, or the fields of its configuration.
+fn guess_kind(plugin: &str, fields: &Value) -> Option<Kind> {
+    if plugin.contains("key-auth") || fields["key_names"].is_array() {
+        Some(Kind::KeyAuths)
+    } else if plugin.contains("basic-auth") {
+        Some(Kind::BasicAuths)
+    } else if plugin.contains("hmac-auth") {
+        Some(Kind::HmacAuths)
+    } else if plugin.contains("jwt") {
+        Some(Kind::Jwts)
+    } else {
+        None
+    }
+}
+
+/// The keys or usernames in `request` by which a plugin with these fields finds a credential.
+fn list_keys(kind: Kind, fields: &Value, request: &Draft) -> Vec<String> {
     let values = request
         .headers
         .iter()
         .chain(&request.query)
         .map(|(_, value)| value.as_str());
-    let (kind, keys) = if config.plugin.contains("key-auth") || fields["key_names"].is_array() {
-        (Kind::KeyAuths, list_api_keys(fields, request))
-    } else if config.plugin.contains("basic-auth") {
-        (
-            Kind::BasicAuths,
-            values.filter_map(basic_username).collect(),
-        )
-    } else if config.plugin.contains("hmac-auth") {
-        (Kind::HmacAuths, values.filter_map(hmac_username).collect())
-    } else if config.plugin.contains("jwt") {
-        let claim = fields["key_claim_name"].as_str().unwrap_or("iss");
-        // A token may follow `Bearer`, or be one of several cookies.
-        let words = values.flat_map(|value| value.split([' ', ';', '=']));
-        (
-            Kind::Jwts,
-            words.filter_map(|word| jwt_claim(word, claim)).collect(),
-        )
-    } else {
-        return Vec::new();
-    };
-    keys.into_iter().map(|key| (kind, key)).collect()
+    match kind {
+        Kind::KeyAuths => list_api_keys(fields, request),
+        Kind::BasicAuths => values.filter_map(basic_username).collect(),
+        Kind::HmacAuths => values.filter_map(hmac_username).collect(),
+        Kind::Jwts => {
+            let claim = fields["key_claim_name"].as_str().unwrap_or("iss");
+            // A token may follow `Bearer`, or be one of several cookies.
+            let words = values.flat_map(|value| value.split([' ', ';', '=']));
+            words.filter_map(|word| jwt_claim(word, claim)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn list_api_keys(fields: &Value, request: &Draft) -> Vec<String> {

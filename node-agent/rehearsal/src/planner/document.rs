@@ -1,4 +1,8 @@
-//! Writes the declarative configuration: the chosen routes and consumers, and all that they need.
+//! Writes the *document*: the declarative configuration that the Kongs of a rehearsal load. It has
+//! the chosen routes and consumers, and all that they need. A *row* is the JSON of one entity.
+//!
+//! A route can be in the document twice: unchanged for the user's own requests, and as a *copy*
+//! with another id, which only kctl's requests match. The copy needs the route's plugins too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +12,7 @@ use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Config};
+use super::credentials::Credential;
 use super::lookup::{Lookup, concurrently};
 use crate::entities::row;
 use crate::entities::{Kind, Query, read_all};
@@ -18,45 +23,38 @@ use crate::plan;
 /// point in time in a declarative file.
 const DROPPED_FIELDS: [&str; 4] = ["client_certificate", "ca_certificates", "ws_id", "ttl"];
 
+/// The entities that the planner has chosen for the document.
 #[derive(Default)]
 pub struct Contents {
     /// By their ids in the document.
     pub routes: BTreeMap<String, Route>,
     pub consumer_ids: BTreeSet<String>,
-    credentials: Vec<(Kind, Value)>,
+    credentials: Vec<Credential>,
 }
 
 impl Contents {
-    pub fn add_credentials(&mut self, credentials: Vec<(Kind, Value)>) {
-        for (_, credential) in &credentials {
-            self.consumer_ids
-                .extend(row::parent(credential, "consumer").map(str::to_owned));
-        }
+    pub fn add_route(&mut self, route: Route) {
+        self.routes.insert(route.id().to_owned(), route);
+    }
+
+    /// Adds the credentials and their consumers.
+    pub fn add_credentials(&mut self, credentials: Vec<Credential>) {
+        let owners = credentials.iter().filter_map(Credential::consumer_id);
+        self.consumer_ids.extend(owners.map(str::to_owned));
         self.credentials.extend(credentials);
     }
 
-    /// Completes the consumers, and writes the document.
+    /// Writes the document. Afterwards, `consumer_ids` has exactly the document's consumers.
     pub async fn write_document(&mut self, lookup: &Lookup<'_>) -> Result<Value, Failure> {
+        let consumers = self.read_consumers(lookup).await?;
+        self.consumer_ids = consumers.iter().map(row::id).map(str::to_owned).collect();
+
         let mut tables = Tables::default();
-        self.read_consumers(lookup, &mut tables).await?;
-        for (kind, credential) in &self.credentials {
-            if row::parent(credential, "consumer").is_some_and(|id| self.consumer_ids.contains(id))
-            {
-                tables.add(*kind, [credential.clone()]);
-            }
-        }
+        tables.add(Kind::Consumers, consumers);
+        tables.add(Kind::Acls, self.read_acls(lookup).await?);
+        self.write_credentials(&mut tables);
         for route in self.routes.values() {
-            if let Some(id) = row::parent(&route.row, "service") {
-                tables.add(Kind::Services, lookup.get(Kind::Services, id).await?);
-            }
-            tables.add(Kind::Routes, [route.row.clone()]);
-            let configs = self.list_configs(lookup.catalog, route);
-            tables.add(
-                Kind::Plugins,
-                configs
-                    .into_iter()
-                    .filter_map(|config| plugin_row(config, route)),
-            );
+            self.write_route(route, lookup, &mut tables).await?;
         }
         tables.add(Kind::Vaults, lookup.catalog.env_vaults.clone());
 
@@ -70,44 +68,64 @@ impl Contents {
         Ok(document)
     }
 
-    /// Reads the consumers with their ACLs. It adds the `anonymous` consumers of configurations,
-    /// and drops unknown ids.
-    async fn read_consumers(
-        &mut self,
-        lookup: &Lookup<'_>,
-        tables: &mut Tables,
-    ) -> Result<(), Failure> {
-        let mut keys = self.consumer_ids.clone();
+    /// Reads the chosen consumers, and those that auth plugins fall back to in their field
+    /// `anonymous`. It skips consumers that Kong does not have.
+    async fn read_consumers(&self, lookup: &Lookup<'_>) -> Result<Vec<Value>, Failure> {
+        let mut ids_or_names = self.consumer_ids.clone();
         for route in self.routes.values() {
             for config in self.list_configs(lookup.catalog, route) {
-                keys.extend(
-                    config.parse_settings()["config"]["anonymous"]
-                        .as_str()
-                        .map(str::to_owned),
-                );
+                if let Some(anonymous) = config.parse_settings()["config"]["anonymous"].as_str() {
+                    ids_or_names.insert(anonymous.to_owned());
+                }
             }
         }
-        let lookups = keys
+        let lookups = ids_or_names
             .iter()
             .map(|key| lookup.get(Kind::Consumers, key))
             .collect();
-        let consumers = concurrently(lookups).await?;
-        self.consumer_ids = consumers
-            .iter()
-            .flatten()
-            .map(|consumer| row::id(consumer).to_owned())
-            .collect();
-        tables.add(Kind::Consumers, consumers.into_iter().flatten());
+        Ok(concurrently(lookups).await?.into_iter().flatten().collect())
+    }
 
+    async fn read_acls(&self, lookup: &Lookup<'_>) -> Result<Vec<Value>, Failure> {
         let scans = self
             .consumer_ids
             .iter()
             .map(|id| read_all(lookup.source, Query::AclsOfConsumer(id)))
             .collect();
-        tables.add(Kind::Acls, concurrently(scans).await?.concat());
+        Ok(concurrently(scans).await?.concat())
+    }
+
+    /// Skips a credential whose consumer is missing, because Kong would reject the document.
+    fn write_credentials(&self, tables: &mut Tables) {
+        for credential in &self.credentials {
+            let owner = credential.consumer_id();
+            if owner.is_some_and(|id| self.consumer_ids.contains(id)) {
+                tables.add(credential.kind, [credential.row.clone()]);
+            }
+        }
+    }
+
+    /// Writes a route with its service and its plugins.
+    async fn write_route(
+        &self,
+        route: &Route,
+        lookup: &Lookup<'_>,
+        tables: &mut Tables,
+    ) -> Result<(), Failure> {
+        if let Some(id) = row::parent(&route.row, "service") {
+            tables.add(Kind::Services, lookup.get(Kind::Services, id).await?);
+        }
+        tables.add(Kind::Routes, [route.row.clone()]);
+        for config in self.list_configs(lookup.catalog, route) {
+            // A rehearsal runs without some plugins, such as loggers and rate limits.
+            if !config.is_left_out() {
+                tables.add(Kind::Plugins, [write_plugin(config, route)]);
+            }
+        }
         Ok(())
     }
 
+    /// Lists the name and the plugins of each route, by its id in the document.
     pub fn describe_routes(&self, catalog: &Catalog) -> BTreeMap<String, plan::Route> {
         let describe = |route: &Route| plan::Route {
             label: route.label.clone(),
@@ -142,27 +160,23 @@ impl Contents {
     }
 }
 
-/// `None` for a plugin that the document leaves out.
-fn plugin_row(config: &Config, route: &Route) -> Option<Value> {
-    config.settings.as_ref()?;
+/// Writes the row of a configuration that applies to `route`.
+fn write_plugin(config: &Config, route: &Route) -> Value {
     let mut row = config.parse_settings();
     row["id"] = json!(config.id);
     row["name"] = json!(config.plugin);
     for (kind, id) in config.scope.parts() {
         row[kind.as_str()] = json!(id);
     }
-    let is_copy = config
-        .scope
-        .route
-        .as_deref()
-        .is_some_and(|id| id != route.id());
-    if is_copy {
+    let is_route_a_copy = route.id() != route.real_id;
+    if is_route_a_copy && config.scope.route.is_some() {
+        // The original route keeps the configuration's id and name, which must be unique.
         row["id"] = json!(named_id("copies", &config.id));
         row["route"] = json!(route.id());
     } else {
         row["instance_name"] = json!(config.instance_name);
     }
-    Some(row)
+    row
 }
 
 /// The document's entities, by kind and id.
@@ -180,6 +194,8 @@ impl Tables {
     }
 }
 
+/// Turns a row of the Admin API into one of a declarative file: foreign keys are plain ids, and
+/// empty fields are absent.
 fn to_declarative(mut row: Value) -> Value {
     row::remove_fields(&mut row, &DROPPED_FIELDS);
     for field in ["service", "consumer"] {

@@ -1,4 +1,5 @@
-//! Collects what cannot be rehearsed, and merges it by reason.
+//! Collects the *gaps* of a plan: the plugin configurations and the user's probes that cannot be
+//! rehearsed. Those with the same reason share one line of the report.
 
 use std::collections::BTreeMap;
 
@@ -54,41 +55,52 @@ impl Reason {
     }
 }
 
+/// What is not rehearsed.
 enum Subject {
     Text(String),
-    /// Its name costs a lookup, so only the first subject of a gap gets one.
+    /// The configuration with this scope. Naming it costs a request to Kong, so that is put off.
     Config(Scope),
 }
 
-/// For each reason, the first subject and the number of all.
+/// The subjects that have the same reason. The report names only the first.
+struct Subjects {
+    first: Subject,
+    others: usize,
+}
+
 #[derive(Default)]
-pub struct Gaps(BTreeMap<Reason, (Subject, usize)>);
+pub struct Gaps(BTreeMap<Reason, Subjects>);
 
 impl Gaps {
     pub fn add(&mut self, reason: Reason, place: String) {
-        self.count(reason, Subject::Text(place));
+        self.add_subject(reason, Subject::Text(place));
     }
 
     pub fn add_configs(&mut self, reason: Reason, configs: &[&Config]) {
         for config in configs {
-            self.count(reason, Subject::Config(config.scope.clone()));
+            self.add_subject(reason, Subject::Config(config.scope.clone()));
         }
     }
 
-    fn count(&mut self, reason: Reason, subject: Subject) {
-        let (_, count) = self.0.entry(reason).or_insert((subject, 0));
-        *count += 1;
+    fn add_subject(&mut self, reason: Reason, subject: Subject) {
+        self.0
+            .entry(reason)
+            .and_modify(|subjects| subjects.others += 1)
+            .or_insert(Subjects {
+                first: subject,
+                others: 0,
+            });
     }
 
     pub async fn describe(self, lookup: &Lookup<'_>) -> Result<Vec<Gap>, Failure> {
         let mut gaps = Vec::new();
-        for (reason, (subject, count)) in self.0 {
-            let mut place = match subject {
+        for (reason, Subjects { first, others }) in self.0 {
+            let mut place = match first {
                 Subject::Text(text) => row::printable(&text),
                 Subject::Config(scope) => describe_scope(lookup, &scope).await?,
             };
-            if count > 1 {
-                place = format!("{place} and {} more", count - 1);
+            if others > 0 {
+                place = format!("{place} and {others} more");
             }
             gaps.push(Gap {
                 place,
@@ -99,6 +111,7 @@ impl Gaps {
     }
 }
 
+/// Names a configuration by the first entity that it is attached to, such as `route pay`.
 async fn describe_scope(lookup: &Lookup<'_>, scope: &Scope) -> Result<String, Failure> {
     let parts = [
         ("route", Kind::Routes, &scope.route),

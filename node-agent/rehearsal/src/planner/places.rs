@@ -1,5 +1,5 @@
-//! Ranks the *places* in which to look for the route of a sample. A place is a route, a service or
-//! the whole gateway. The catalog alone decides, so this costs no lookups.
+//! Ranks the *places* in which to look for a route that uses a plugin configuration. The catalog of
+//! all configurations is enough for that, so it costs no request to Kong.
 
 use std::collections::BTreeSet;
 
@@ -8,52 +8,74 @@ use kctl_kong_config::Scope;
 use super::catalog::{Catalog, Config};
 use super::{MAX_SAMPLES, bundled};
 
-/// Places that look alike can still differ: a route's service may be disabled, or have plugins.
-const MAX_ALIKE: usize = 8;
+/// The most places that repeat the plugins of an earlier one. They are spares: the earlier place
+/// may turn out to have a disabled service, or a service with further plugins.
+const MAX_SPARES: usize = 8;
 
 #[derive(Clone, Copy)]
 pub struct Place<'a> {
     pub config: &'a Config,
-    pub scope: &'a Scope,
+    /// Where to look: a route, a service or the whole gateway.
+    pub area: &'a Scope,
 }
 
-/// Lists the places for a group of equal configurations: one for each set of other plugins, and
-/// then a few more.
-pub fn rank<'a>(catalog: &'a Catalog, group: &[&'a Config]) -> Vec<Place<'a>> {
-    let mut places: Vec<Place> = group
+/// Whether a request without credentials gets to the tested plugin. The better case sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    Open,
+    BehindOtherAuth,
+}
+
+impl Access {
+    /// Guesses from the names of the other plugins that run in `area`.
+    pub fn guess(catalog: &Catalog, tested: &Config, area: &Scope) -> Self {
+        let mut other_plugins = catalog.plugins_at(area);
+        other_plugins.remove(tested.plugin.as_str());
+        if other_plugins.into_iter().any(bundled::demands_credentials) {
+            Self::BehindOtherAuth
+        } else {
+            Self::Open
+        }
+    }
+}
+
+/// Lists the places for some equal configurations: one for each set of plugins that run together,
+/// and then a few spares.
+pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
+    let mut plugin_sets = BTreeSet::new();
+    let mut places = Vec::new();
+    let mut spares = Vec::new();
+    for place in list_places(catalog, equal_configs) {
+        let is_new_set = plugin_sets.insert(catalog.plugins_at(place.area));
+        if is_new_set {
+            places.push(place);
+        } else if spares.len() < MAX_SPARES {
+            spares.push(place);
+        }
+    }
+    places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.area));
+    places.truncate(MAX_SAMPLES);
+    places.extend(spares);
+    places
+}
+
+fn list_places<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
+    let mut places: Vec<Place> = equal_configs
         .iter()
         .map(|&config| Place {
             config,
-            scope: &config.scope,
+            area: &config.scope,
         })
         .collect();
-    if let &[config] = group
+    // A global configuration also meets the plugins of single routes and services.
+    if let &[config] = equal_configs
         && config.scope.is_global()
     {
-        let narrower = catalog
+        let areas = catalog
             .scopes()
-            .filter(|scope| scope.route.is_some() || scope.service.is_some());
-        places.extend(
-            narrower
-                .filter(|scope| catalog.is_effective(config, scope))
-                .map(|scope| Place { config, scope }),
-        );
+            .filter(|area| area.route.is_some() || area.service.is_some())
+            .filter(|area| catalog.is_effective(config, area));
+        places.extend(areas.map(|area| Place { config, area }));
     }
-
-    let mut seen = BTreeSet::new();
-    let (mut distinct, alike): (Vec<Place>, Vec<Place>) = places
-        .into_iter()
-        .partition(|place| seen.insert(catalog.plugins_at(place.scope)));
-    distinct
-        .sort_by_cached_key(|place| has_other_auth(place.config, &catalog.plugins_at(place.scope)));
-    distinct.truncate(MAX_SAMPLES);
-    distinct.extend(alike.into_iter().take(MAX_ALIKE));
-    distinct
-}
-
-/// Whether another of a route's plugins probably rejects a generated request.
-pub fn has_other_auth(config: &Config, plugins: &BTreeSet<&str>) -> bool {
-    plugins
-        .iter()
-        .any(|plugin| *plugin != config.plugin && bundled::demands_credentials(plugin))
+    places
 }

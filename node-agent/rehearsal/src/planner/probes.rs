@@ -1,4 +1,6 @@
-//! Finds all routes that may match the user's probes. Kong's router then decides among them.
+//! Plans the *probes*: the requests that the user gave with `--probe`. The rehearsal's Kongs get
+//! every route that may match a probe, so that Kong's own router decides among them. A probe that
+//! cannot be rehearsed becomes a *gap* in the report.
 
 use std::ops::ControlFlow;
 
@@ -10,13 +12,14 @@ use super::credentials;
 use super::document::Contents;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{Lookup, concurrently};
+use super::route_search::find_obstacle;
 use crate::entities::{Kind, Query};
 use crate::matching::condition::Match;
-use crate::matching::draft::Draft;
+use crate::matching::draft::{Draft, Scheme};
 use crate::matching::route::Route;
 use crate::plan::{Origin, Request};
 
-/// Keeps the document small if only Kong can evaluate the gateway's routes.
+/// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
 pub const MAX_ROUTES_OF_PROBE: usize = 200;
 
 /// Returns the requests for `probes`, and adds their routes and credentials to `contents`.
@@ -57,29 +60,27 @@ pub async fn plan(
             body: String::new(),
             is_https: needs_https(probe, &routes),
         });
-        contents.routes.extend(
-            routes
-                .into_iter()
-                .map(|route| (route.real_id.clone(), route)),
-        );
+        for route in routes {
+            contents.add_route(route);
+        }
     }
     Ok(requests)
 }
 
-/// Lists the routes that may match each probe, up to one more than the limit.
+/// Lists the routes that may match each probe. A list ends one route beyond the limit, so that the
+/// caller sees the excess.
 async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Route>>, Failure> {
     let variants: Vec<_> = probes.iter().map(Draft::variants_of).collect();
     let mut candidates = vec![Vec::new(); probes.len()];
     let mut collect = |row| {
-        let route = Route::new(row);
+        let route = Route::for_rehearsal(row);
+        if !route.is_http() {
+            return ControlFlow::Continue(());
+        }
         let condition = route.condition();
         for (variants, routes) in variants.iter().zip(&mut candidates) {
             let has_room = routes.len() <= MAX_ROUTES_OF_PROBE;
-            if has_room
-                && route.is_http()
-                && condition.may_match_any(variants)
-                && route.accepts_sni(variants)
-            {
+            if has_room && condition.may_match_any(variants) && route.accepts_sni(variants) {
                 routes.push(route.clone());
             }
         }
@@ -92,10 +93,11 @@ async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Ro
     Ok(candidates)
 }
 
+/// Drops the routes that no HTTP request can pass, such as those of a disabled service.
 async fn keep_usable(lookup: &Lookup<'_>, routes: Vec<Route>) -> Result<Vec<Route>, Failure> {
     let lookups = routes
         .iter()
-        .map(|route| lookup.find_obstacle(route))
+        .map(|route| find_obstacle(lookup, route))
         .collect();
     let obstacles = concurrently(lookups).await?;
     Ok(routes
@@ -105,25 +107,44 @@ async fn keep_usable(lookup: &Lookup<'_>, routes: Vec<Route>) -> Result<Vec<Rout
         .collect())
 }
 
-/// Whether the route that Kong probably chooses takes only HTTPS.
+/// Whether the route that Kong probably chooses takes only HTTPS. A probe names no scheme.
 fn needs_https(probe: &Probe, routes: &[Route]) -> bool {
-    let plain = Draft::from_probe(probe, false);
-    let secure = Draft::from_probe(probe, true);
-    let likely = routes.iter().max_by_key(|route| {
+    let http = Draft::from_probe(probe, Scheme::Http);
+    let https = Draft::from_probe(probe, Scheme::Https);
+    let likeliest = routes
+        .iter()
+        .max_by_key(|route| Likelihood::of(route, &http, &https));
+    let Some(route) = likeliest else {
+        return false;
+    };
+    let condition = route.condition();
+    let matches_only_https =
+        condition.evaluate(&http) == Match::No && condition.evaluate(&https) != Match::No;
+    route.needs_https() || matches_only_https
+}
+
+/// How likely Kong chooses a route for a request. Earlier fields weigh more; after the first, they
+/// follow the order of Kong's routers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Likelihood {
+    best_match: Match,
+    priority: Option<u64>,
+    matcher_count: usize,
+    header_count: usize,
+    has_regex_path: bool,
+    prefix_length: usize,
+}
+
+impl Likelihood {
+    fn of(route: &Route, http: &Draft, https: &Draft) -> Self {
         let condition = route.condition();
-        let certainty = condition.evaluate(&plain).max(condition.evaluate(&secure));
-        (
-            certainty,
-            route.priority(),
-            route.matcher_count(),
-            route.header_count(),
-            route.has_regex_path(),
-            route.prefix_length(&plain),
-        )
-    });
-    likely.is_some_and(|route| {
-        let condition = route.condition();
-        route.needs_https()
-            || (condition.evaluate(&plain) == Match::No && condition.evaluate(&secure) != Match::No)
-    })
+        Self {
+            best_match: condition.evaluate(http).max(condition.evaluate(https)),
+            priority: route.priority(),
+            matcher_count: route.matcher_count(),
+            header_count: route.header_count(),
+            has_regex_path: route.has_regex_path(),
+            prefix_length: route.prefix_length(http),
+        }
+    }
 }

@@ -1,118 +1,151 @@
-//! Invents the requests for the sampled routes, and makes sure that each reaches its route.
+//! Invents requests for the *sampled* routes, on which a rehearsal tests a plugin's configurations,
+//! and makes sure that each request reaches its route.
 //!
 //! In doubt, the route is *pinned*: it demands a header that only its own requests have, and it
-//! outranks the other routes. Probes need their routes unchanged, so there a copy is pinned.
+//! outranks the other routes. But the user's own requests, the *probes*, must find their routes
+//! unchanged. So if a sampled route is also *probed*, a copy of it is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::named_id;
-use serde_json::{Map, json};
+use serde_json::json;
 
+use super::pin::Pin;
 use crate::entities::row;
 use crate::matching::condition::{Condition, Match};
-use crate::matching::draft::Draft;
-use crate::matching::route::{MATCHERS, Route};
+use crate::matching::draft::{Draft, Scheme};
+use crate::matching::route::Route;
 use crate::plan::Request;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
-const PIN_HEADER: &str = "x-kctl-route";
-/// The highest priority that Kong accepts for an expression.
-const MAX_PRIORITY: u64 = (1 << 46) - 1;
+const MAX_REQUESTS_OF_ROUTE: usize = 2;
 
-/// The requests for one sampled route.
+/// A sampled route as the rehearsal's Kongs get it, with the requests that reach it.
 pub struct Visit {
-    /// Its id in the document.
-    pub route_id: String,
+    pub route: Route,
     pub requests: Vec<Draft>,
 }
 
-/// Adds the sampled routes to `routes`, which has those of the probes. Returns the visits by the
-/// real ids of their routes.
-pub fn arrange(
-    sampled: Vec<&Route>,
+/// Plans a visit for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
+pub fn plan_visits<'a>(
+    sampled_routes: impl Iterator<Item = &'a Route>,
     probes: &[Request],
-    routes: &mut BTreeMap<String, Route>,
+    probed_routes: &BTreeMap<String, Route>,
 ) -> BTreeMap<String, Visit> {
-    let probed = routes.clone();
-    let sampled: BTreeMap<&str, &Route> = sampled
-        .into_iter()
-        .map(|route| (route.id(), route))
-        .collect();
-    let rivals: Vec<(&Route, Condition)> = probed
-        .values()
-        .chain(sampled.values().copied())
-        .map(|route| (route, route.condition()))
-        .collect();
-    let probes: Vec<Draft> = probes
-        .iter()
-        .flat_map(|probe| Draft::variants_of(&probe.head))
-        .collect();
+    // Several configurations may be sampled on one route.
+    let sampled_routes: BTreeMap<&str, &Route> =
+        sampled_routes.map(|route| (route.id(), route)).collect();
+    let mut all_routes: Vec<&Route> = probed_routes.values().collect();
+    all_routes.extend(sampled_routes.values());
 
-    let mut visits = BTreeMap::new();
-    for (real_id, route) in sampled {
-        let mut route = route.clone();
-        let condition = route.condition();
-        let mut requests = invent_requests(&route, &condition);
-        let is_probed = probed.contains_key(real_id);
-        let steals_probe = !is_probed && condition.may_match_any(&probes);
-        let is_contested = requests
+    let routing = Routing {
+        pin: Pin::outranking(&all_routes),
+        rivals: all_routes
+            .into_iter()
+            .map(|route| Rival {
+                route,
+                condition: route.condition(),
+            })
+            .collect(),
+        probes: probes
             .iter()
-            .any(|request| is_contested(&route, request, &rivals));
-        if steals_probe || is_contested || !matches_all(&condition, &requests) {
-            if is_probed {
-                route.row["id"] = json!(named_id("copies", real_id));
-                route.row["name"] = json!(format!("copy-of-{real_id}"));
-            }
-            pin(&mut route, &mut requests, &rivals);
-        }
-        let route_id = route.id().to_owned();
-        routes.insert(route_id.clone(), route);
-        visits.insert(real_id.to_owned(), Visit { route_id, requests });
-    }
-    visits
+            .flat_map(|probe| Draft::variants_of(&probe.head))
+            .collect(),
+        probed_routes,
+    };
+    sampled_routes
+        .iter()
+        .map(|(id, route)| (id.to_string(), routing.plan_visit(route)))
+        .collect()
 }
 
-/// Invents one or two requests that match the route as well as possible.
-fn invent_requests(route: &Route, condition: &Condition) -> Vec<Draft> {
-    let mut seen = BTreeSet::new();
-    // The route's own methods stay in front if no request matches.
-    let mut methods = condition.named_methods();
-    methods.sort_by_key(|method| (!USUAL_METHODS.contains(method), *method));
-    methods.extend(USUAL_METHODS);
-    methods.retain(|method| seen.insert(*method));
+/// All that a sampled route shares the rehearsal's router with.
+struct Routing<'a> {
+    rivals: Vec<Rival<'a>>,
+    probes: Vec<Draft>,
+    probed_routes: &'a BTreeMap<String, Route>,
+    pin: Pin,
+}
 
-    let drafts = methods
+/// A route of the rehearsal, which may take the requests that are meant for another.
+struct Rival<'a> {
+    route: &'a Route,
+    condition: Condition,
+}
+
+impl Routing<'_> {
+    fn plan_visit(&self, route: &Route) -> Visit {
+        let condition = route.condition();
+        let mut requests = invent_requests(route, &condition);
+
+        let is_probed = self.probed_routes.contains_key(route.id());
+        let may_take_foreign_probe = !is_probed && condition.may_match_any(&self.probes);
+        let may_miss_own_request = !condition.surely_matches_all(&requests);
+        let may_lose_own_request = requests
+            .iter()
+            .any(|request| self.may_go_to_rival(request, route));
+
+        let mut route = route.clone();
+        if may_take_foreign_probe || may_miss_own_request || may_lose_own_request {
+            if is_probed {
+                rename_as_copy(&mut route);
+            }
+            self.pin.apply(&mut route, &mut requests);
+        }
+        Visit { route, requests }
+    }
+
+    fn may_go_to_rival(&self, request: &Draft, intended: &Route) -> bool {
+        self.rivals
+            .iter()
+            .filter(|rival| rival.route.id() != intended.id())
+            .filter(|rival| rival.condition.evaluate(request) != Match::No)
+            .any(|rival| !surely_outranks(intended, rival.route, request))
+    }
+}
+
+fn rename_as_copy(route: &mut Route) {
+    route.row["id"] = json!(named_id("copies", &route.real_id));
+    route.row["name"] = json!(format!("copy-of-{}", route.real_id));
+}
+
+/// Invents a request for each method, and keeps those that match the route best.
+fn invent_requests(route: &Route, condition: &Condition) -> Vec<Draft> {
+    let scheme = if route.needs_https() {
+        Scheme::Https
+    } else {
+        Scheme::Http
+    };
+    let mut requests: Vec<Draft> = list_methods(condition)
         .into_iter()
-        .map(|method| Draft::new(method, route.needs_https()));
-    let mut requests: Vec<Draft> = drafts
+        .map(|method| Draft::new(method, scheme))
         .filter(Draft::is_sendable)
         .map(|draft| condition.fit(draft))
         .collect();
-    let best = requests
+    let best_match = requests
         .iter()
         .map(|request| condition.evaluate(request))
         .max();
-    requests.retain(|request| Some(condition.evaluate(request)) == best);
-    requests.truncate(USUAL_METHODS.len());
+    requests.retain(|request| Some(condition.evaluate(request)) == best_match);
+    requests.truncate(MAX_REQUESTS_OF_ROUTE);
     requests
 }
 
-fn matches_all(condition: &Condition, requests: &[Draft]) -> bool {
-    requests
-        .iter()
-        .all(|request| condition.evaluate(request) == Match::Yes)
+/// The methods to try, the best first: the usual ones that the route names, the others that it
+/// names, and then the remaining usual ones.
+fn list_methods(condition: &Condition) -> Vec<&str> {
+    let named = BTreeSet::from_iter(condition.named_methods());
+    let usual = BTreeSet::from(USUAL_METHODS);
+    named
+        .intersection(&usual)
+        .chain(named.difference(&usual))
+        .chain(usual.difference(&named))
+        .copied()
+        .collect()
 }
 
-/// Whether Kong may give `request` to another route.
-fn is_contested(route: &Route, request: &Draft, rivals: &[(&Route, Condition)]) -> bool {
-    rivals.iter().any(|(rival, condition)| {
-        rival.id() != route.id()
-            && condition.evaluate(request) != Match::No
-            && !surely_outranks(route, rival, request)
-    })
-}
-
-/// Covers the common cases on which all routers agree: a higher priority, or a longer prefix.
+/// Whether Kong prefers `route` if both match. It knows only the common cases on which all of
+/// Kong's routers agree: a higher priority, or a longer prefix of the path.
 fn surely_outranks(route: &Route, rival: &Route, request: &Draft) -> bool {
     if route.expression().is_some() || rival.expression().is_some() {
         return route.priority() > rival.priority();
@@ -120,79 +153,9 @@ fn surely_outranks(route: &Route, rival: &Route, request: &Draft) -> bool {
     let differs_only_in_paths = ["methods", "hosts", "headers"]
         .iter()
         .all(|field| route.row[field] == rival.row[field]);
-    let has_one_prefix = row::texts(&rival.row["paths"]).len() == 1 && !rival.has_regex_path();
+    let rival_has_one_prefix =
+        row::texts(&rival.row["paths"]).len() == 1 && !rival.has_regex_path();
     differs_only_in_paths
-        && has_one_prefix
+        && rival_has_one_prefix
         && route.prefix_length(request) > rival.prefix_length(request)
-}
-
-fn pin(route: &mut Route, requests: &mut [Draft], rivals: &[(&Route, Condition)]) {
-    row::remove_fields(&mut route.row, &["sources", "destinations"]);
-    let headers = match rivals
-        .iter()
-        .filter_map(|(rival, _)| rival.priority())
-        .max()
-    {
-        Some(highest) => pin_by_expression(route, requests, highest),
-        None => {
-            let most_headers = rivals.iter().map(|(rival, _)| rival.header_count()).max();
-            pin_by_matchers(route, requests, most_headers.unwrap_or_default())
-        }
-    };
-    for request in requests {
-        request.headers.extend(
-            headers
-                .iter()
-                .map(|name| (name.clone(), route.id().to_owned())),
-        );
-    }
-}
-
-/// Returns the names of the headers that the route now demands.
-fn pin_by_expression(route: &mut Route, requests: &[Draft], highest_priority: u64) -> Vec<String> {
-    let mut expression = format!(
-        "http.headers.{} == \"{}\"",
-        PIN_HEADER.replace('-', "_"),
-        route.id()
-    );
-    // The real expression decides what Kong captures and strips from the path.
-    if let Some(real) = route.expression()
-        && matches_all(&route.condition(), requests)
-    {
-        expression = format!("({real}) && {expression}");
-    }
-    row::remove_fields(&mut route.row, &MATCHERS);
-    row::remove_fields(&mut route.row, &["regex_priority"]);
-    route.row["expression"] = json!(expression);
-    route.row["priority"] = json!(highest_priority.min(MAX_PRIORITY - 1) + 1);
-    vec![PIN_HEADER.to_owned()]
-}
-
-/// Kong prefers the route with more kinds of matchers, then with plain hosts, then with more
-/// headers. Returns the names of the headers that the route now demands.
-fn pin_by_matchers(route: &mut Route, requests: &[Draft], most_headers: usize) -> Vec<String> {
-    row::remove_fields(&mut route.row, &["headers"]);
-    route.row["methods"] = requests
-        .iter()
-        .map(|request| request.method.clone())
-        .collect();
-    route.row["hosts"] = json!(
-        requests
-            .iter()
-            .map(Draft::authority)
-            .collect::<BTreeSet<_>>()
-    );
-    // The real paths stay if they can, because they decide what Kong captures and strips.
-    if row::texts(&route.row["paths"]).is_empty() || !matches_all(&route.condition(), requests) {
-        route.row["paths"] = json!(["/"]);
-    }
-    let names: Vec<String> = (0..=most_headers)
-        .map(|number| format!("{PIN_HEADER}-{number}"))
-        .collect();
-    let headers: Map<_, _> = names
-        .iter()
-        .map(|name| (name.clone(), json!([route.id()])))
-        .collect();
-    route.row["headers"] = headers.into();
-    names
 }

@@ -1,4 +1,10 @@
-//! Chooses the routes that stand for the configurations of one plugin.
+//! Chooses the *samples* of one plugin: configurations, each with a route on which to test it.
+//!
+//! 1. Put equal configurations into one *group*.
+//! 2. Find a first route for each group.
+//! 3. If the limit leaves room, find further routes, on which a group meets other plugins.
+//!
+//! A configuration that no sample stands for becomes a *gap* in the report.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,7 +14,8 @@ use kctl_shared::spec::Failure;
 use super::catalog::{Catalog, Config};
 use super::gaps::{Gaps, Reason};
 use super::lookup::{Lookup, concurrently};
-use super::places::{self, Place};
+use super::places::{self, Access, Place};
+use super::route_search::{self, Found};
 use super::variety::{self, Group};
 use crate::matching::route::Route;
 
@@ -17,108 +24,29 @@ pub const MAX_SAMPLES: usize = 50;
 /// Limits the lookups if most configurations turn out to have no route.
 const MAX_SEARCHES: usize = 4 * MAX_SAMPLES;
 
+/// A chosen sample.
 pub struct Choice {
     pub plugin: PluginName,
     pub route: Route,
     pub consumer_id: Option<String>,
+    /// The size of its group for the group's first sample, and 0 for further ones. So each
+    /// configuration counts once.
     pub configurations: u32,
 }
 
-/// The search for the routes of one group of equal configurations.
-struct Search<'a> {
-    group: Group<'a>,
-    /// The places that it has yet to visit.
-    places: VecDeque<Place<'a>>,
-    found: Vec<(&'a Config, Route)>,
-    /// The sets of plugins on the routes in `found`.
-    seen: BTreeSet<BTreeSet<&'a str>>,
-    last_obstacle: Reason,
-}
-
-impl<'a> Search<'a> {
-    /// Searches until it has a route, or no place is left.
-    async fn start(lookup: &Lookup<'a>, group: Group<'a>) -> Result<Self, Failure> {
-        let mut search = Self {
-            places: places::rank(lookup.catalog, &group).into(),
-            group,
-            found: Vec::new(),
-            seen: BTreeSet::new(),
-            last_obstacle: Reason::NoRoute,
-        };
-        while search.found.is_empty() && !search.places.is_empty() {
-            search.visit_places(lookup, 1).await?;
-        }
-        Ok(search)
-    }
-
-    async fn visit_places(&mut self, lookup: &Lookup<'a>, count: usize) -> Result<(), Failure> {
-        let places: Vec<Place> = self.places.drain(..count.min(self.places.len())).collect();
-        let lookups = places
-            .iter()
-            .map(|place| lookup.find_routes(place.config, place.scope))
-            .collect();
-        let results = concurrently(lookups).await?;
-        for (place, result) in places.iter().zip(results) {
-            match result {
-                Ok(routes) => self.add_routes(lookup.catalog, place.config, routes),
-                Err(obstacle) => self.last_obstacle = obstacle,
-            }
-        }
-        Ok(())
-    }
-
-    fn add_routes(&mut self, catalog: &'a Catalog, config: &'a Config, routes: Vec<Route>) {
-        for route in routes {
-            if self.seen.insert(catalog.plugins_at(&route.scope())) {
-                self.found.push((config, route));
-            }
-        }
-        self.found.sort_by_cached_key(|(config, route)| {
-            places::has_other_auth(config, &catalog.plugins_at(&route.scope()))
-        });
-    }
-}
-
-/// Chooses a route for each distinct configuration. Routes with other sets of plugins fill the
-/// remaining room.
 pub async fn choose(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     gaps: &mut Gaps,
 ) -> Result<Vec<Choice>, Failure> {
-    let groups = variety::group_and_order(list_usable(lookup.catalog, plugin, gaps));
-    let mut searches = start_searches(lookup, groups, gaps).await?;
-
-    let room = MAX_SAMPLES - searches.len();
-    let unfinished = searches
-        .iter()
-        .filter(|search| !search.places.is_empty())
-        .count();
-    for search in &mut searches {
-        search
-            .visit_places(lookup, room.div_ceil(unfinished.max(1)))
-            .await?;
-    }
-
-    let mut choices = Vec::new();
-    for turn in 0..=room {
-        for search in &searches {
-            choices.extend(search.found.get(turn).map(|(config, route)| Choice {
-                plugin: plugin.clone(),
-                route: route.clone(),
-                consumer_id: config.scope.consumer.clone(),
-                configurations: if turn == 0 {
-                    search.group.len() as u32
-                } else {
-                    0
-                },
-            }));
-        }
-    }
-    choices.truncate(MAX_SAMPLES);
-    Ok(choices)
+    let configs = list_usable(lookup.catalog, plugin, gaps);
+    let groups = variety::group_and_order(configs);
+    let mut searches = find_first_routes(lookup, groups, gaps).await?;
+    find_further_routes(lookup, &mut searches).await?;
+    Ok(take_in_turns(&searches, plugin))
 }
 
+/// Lists the plugin's configurations that can run in a rehearsal. The others become gaps.
 fn list_usable<'a>(catalog: &'a Catalog, plugin: &PluginName, gaps: &mut Gaps) -> Vec<&'a Config> {
     let mut usable = Vec::new();
     for config in catalog
@@ -138,8 +66,9 @@ fn list_usable<'a>(catalog: &'a Catalog, plugin: &PluginName, gaps: &mut Gaps) -
     usable
 }
 
-/// Returns the searches of the first groups that have a route. All other groups become gaps.
-async fn start_searches<'a>(
+/// Searches the groups in order, until enough of them have a route. Returns the searches of these
+/// groups; all others become gaps.
+async fn find_first_routes<'a>(
     lookup: &Lookup<'a>,
     groups: Vec<Group<'a>>,
     gaps: &mut Gaps,
@@ -166,4 +95,101 @@ async fn start_searches<'a>(
         gaps.add_configs(Reason::OverLimit, &group);
     }
     Ok(searches)
+}
+
+/// Shares the remaining room evenly among the searches that have places left.
+async fn find_further_routes<'a>(
+    lookup: &Lookup<'a>,
+    searches: &mut [Search<'a>],
+) -> Result<(), Failure> {
+    let room = MAX_SAMPLES - searches.len();
+    let unfinished = searches
+        .iter()
+        .filter(|search| !search.places.is_empty())
+        .count();
+    let share = room.div_ceil(unfinished.max(1));
+    for search in searches {
+        search.visit_places(lookup, share).await?;
+    }
+    Ok(())
+}
+
+/// Takes the best route of every group, then the second best of every group, and so on.
+fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName) -> Vec<Choice> {
+    let mut choices = Vec::new();
+    for turn in 0..MAX_SAMPLES {
+        for search in searches {
+            let Some((config, route)) = search.found.get(turn) else {
+                continue;
+            };
+            let configurations = if turn == 0 { search.group.len() } else { 0 };
+            choices.push(Choice {
+                plugin: plugin.clone(),
+                route: route.clone(),
+                consumer_id: config.scope.consumer.clone(),
+                configurations: configurations as u32,
+            });
+            if choices.len() == MAX_SAMPLES {
+                return choices;
+            }
+        }
+    }
+    choices
+}
+
+/// The search for the routes of one group of equal configurations.
+struct Search<'a> {
+    group: Group<'a>,
+    /// The routes and services in which it has yet to look, the most promising first.
+    places: VecDeque<Place<'a>>,
+    /// Each route with the configuration that it uses. Routes that need no credentials come first.
+    found: Vec<(&'a Config, Route)>,
+    /// The sets of plugins on the routes in `found`.
+    plugin_sets: BTreeSet<BTreeSet<&'a str>>,
+    /// Why the last place without a route had none.
+    last_obstacle: Reason,
+}
+
+impl<'a> Search<'a> {
+    /// Searches until it has a route, or no place is left.
+    async fn start(lookup: &Lookup<'a>, group: Group<'a>) -> Result<Self, Failure> {
+        let mut search = Self {
+            places: places::rank(lookup.catalog, &group).into(),
+            group,
+            found: Vec::new(),
+            plugin_sets: BTreeSet::new(),
+            last_obstacle: Reason::NoRoute,
+        };
+        while search.found.is_empty() && !search.places.is_empty() {
+            search.visit_places(lookup, 1).await?;
+        }
+        Ok(search)
+    }
+
+    async fn visit_places(&mut self, lookup: &Lookup<'a>, count: usize) -> Result<(), Failure> {
+        let places: Vec<Place> = self.places.drain(..count.min(self.places.len())).collect();
+        let lookups = places
+            .iter()
+            .map(|place| route_search::find(lookup, place.config, place.area))
+            .collect();
+        let results = concurrently(lookups).await?;
+        for (place, result) in places.iter().zip(results) {
+            match result {
+                Found::Routes(routes) => self.add_routes(lookup.catalog, place.config, routes),
+                Found::Nothing(obstacle) => self.last_obstacle = obstacle,
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the routes that have a new set of plugins.
+    fn add_routes(&mut self, catalog: &'a Catalog, config: &'a Config, routes: Vec<Route>) {
+        for route in routes {
+            if self.plugin_sets.insert(catalog.plugins_at(&route.scope())) {
+                self.found.push((config, route));
+            }
+        }
+        self.found
+            .sort_by_cached_key(|(config, route)| Access::guess(catalog, config, &route.scope()));
+    }
 }

@@ -1,7 +1,12 @@
-//! Groups equal configurations, and orders the groups so that the first ones differ the most.
+//! Groups equal configurations of a plugin, and orders the groups so that the first ones differ the
+//! most. A rehearsal has room only for the first ones.
 //!
-//! A *feature* is a field with its value. If a field has many values, as a key or a URL does, only
-//! its presence counts. The *shape* of a configuration is the set of its features.
+//! - A *mode* is a field with few distinct values, such as `policy`. It probably selects a code
+//!   path, which a key or a URL does not.
+//! - A *feature* is a mode with its value, or the mere presence of another field.
+//! - The *shape* of a configuration is the set of its features.
+//!
+//! Fields, values and features are kept as hashes, because there can be 100,000 configurations.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,77 +18,98 @@ use serde_json::Value;
 use super::catalog::Config;
 use crate::entities::row;
 
-/// A field with more values than this probably selects no code path.
-const MAX_MODES: usize = 12;
+/// A field with more distinct values than this is no mode.
+const MAX_VALUES_OF_MODE: usize = 12;
 
 /// Configurations with the same settings and kind of scope; never empty.
 pub type Group<'a> = Vec<&'a Config>;
-/// Hashes of some values, by the hash of their field.
-type Values = BTreeMap<u64, BTreeSet<u64>>;
+type Shape = BTreeSet<u64>;
 
-pub fn group_and_order<'a>(configs: Vec<&'a Config>) -> Vec<Group<'a>> {
-    let mut by_content = BTreeMap::<_, Group>::new();
-    for config in configs {
-        by_content
-            .entry((scope_kinds(config), &config.settings))
-            .or_default()
-            .push(config);
-    }
-    let mut groups: Vec<Group> = by_content.into_values().collect();
-    groups.sort_by_key(|group| Reverse(group.len()));
-
-    // Groups with a new feature come first. After them, the shapes take turns.
-    let values = collect_values(&groups);
-    let mut seen_features = BTreeSet::new();
-    let mut turns = BTreeMap::<u64, usize>::new();
-    let mut ranked = Vec::new();
-    for group in groups {
-        let shape = shape_of(group[0], &values);
-        let turn = turns.entry(hash(&shape)).or_default();
-        *turn += 1;
-        let rank = if shape.is_subset(&seen_features) {
-            *turn
-        } else {
-            0
-        };
-        seen_features.extend(shape);
-        ranked.push((rank, group));
-    }
-    ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, group)| group).collect()
+/// What a group adds to the groups before it. The most valuable sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Novelty {
+    NewFeature,
+    /// So every shape gets one group before any shape gets another.
+    NthOfItsShape(usize),
 }
 
-fn collect_values(groups: &[Group]) -> Values {
-    let mut values = Values::new();
+pub fn group_and_order(configs: Vec<&Config>) -> Vec<Group<'_>> {
+    let mut groups = group_equal(configs);
+    groups.sort_by_key(|group| Reverse(group.len()));
+    order_by_novelty(groups)
+}
+
+fn group_equal(configs: Vec<&Config>) -> Vec<Group<'_>> {
+    let mut groups = BTreeMap::<_, Group>::new();
+    for config in configs {
+        let content = (scope_kinds(config), &config.settings);
+        groups.entry(content).or_default().push(config);
+    }
+    groups.into_values().collect()
+}
+
+fn order_by_novelty(groups: Vec<Group<'_>>) -> Vec<Group<'_>> {
+    let modes = find_modes(&groups);
+    let mut seen_features = BTreeSet::new();
+    let mut counts_by_shape = BTreeMap::<u64, usize>::new();
+    let mut rated = Vec::new();
     for group in groups {
-        row::for_each_leaf(&group[0].parse_settings(), "", &mut |path, value| {
-            let known = values.entry(hash(path)).or_default();
-            if known.len() <= MAX_MODES {
-                known.insert(hash(value));
+        let shape = shape_of(group[0], &modes);
+        let count = counts_by_shape.entry(hash(&shape)).or_default();
+        *count += 1;
+        let novelty = if shape.is_subset(&seen_features) {
+            Novelty::NthOfItsShape(*count)
+        } else {
+            Novelty::NewFeature
+        };
+        seen_features.extend(shape);
+        rated.push((novelty, group));
+    }
+    rated.sort_by_key(|(novelty, _)| *novelty);
+    rated.into_iter().map(|(_, group)| group).collect()
+}
+
+/// Returns the hashes of the fields that are modes.
+fn find_modes(groups: &[Group]) -> BTreeSet<u64> {
+    let mut values_by_field = BTreeMap::<u64, BTreeSet<u64>>::new();
+    for group in groups {
+        row::for_each_leaf(&group[0].parse_settings(), "", &mut |field, value| {
+            let values = values_by_field.entry(hash(field)).or_default();
+            // One value beyond the limit is enough to rule the field out.
+            if values.len() <= MAX_VALUES_OF_MODE {
+                values.insert(hash(value));
             }
         });
     }
-    values
+    values_by_field.retain(|_, values| values.len() <= MAX_VALUES_OF_MODE);
+    values_by_field.into_keys().collect()
 }
 
-fn shape_of(config: &Config, values: &Values) -> BTreeSet<u64> {
-    let mut shape = BTreeSet::from([hash(scope_kinds(config))]);
-    row::for_each_leaf(&config.parse_settings(), "", &mut |path, value| {
-        let is_mode = values[&hash(path)].len() <= MAX_MODES;
-        let counts = is_mode || is_edge_case(value);
-        shape.insert(hash((path, counts.then_some(value))));
+fn shape_of(config: &Config, modes: &BTreeSet<u64>) -> Shape {
+    let mut shape = Shape::from([hash(scope_kinds(config))]);
+    row::for_each_leaf(&config.parse_settings(), "", &mut |field, value| {
+        let value_matters = modes.contains(&hash(field)) || is_edge_case(value);
+        let feature = if value_matters {
+            hash((field, value))
+        } else {
+            hash(field)
+        };
+        shape.insert(feature);
     });
     shape
 }
 
+/// Whether code often treats this value specially, in whichever field it is.
 fn is_edge_case(value: &Value) -> bool {
     match value {
         Value::String(text) => text.is_empty(),
         Value::Number(number) => matches!(number.as_i64(), Some(0 | -1)),
+        // Null, a boolean, or an empty list or map.
         _ => true,
     }
 }
 
+/// For each kind of entity, such as a route, whether the configuration is attached to one.
 fn scope_kinds(config: &Config) -> [bool; 4] {
     ScopeKind::ALL.map(|kind| config.scope.get(kind).is_some())
 }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::rule::Rule;
 use crate::entities::row;
 use crate::matching::condition::Test;
-use crate::matching::draft::split_port;
+use crate::matching::url::split_port;
 use crate::matching::route::Route;
 
 /// The kinds of matchers that are lists. Headers are the only other kind.

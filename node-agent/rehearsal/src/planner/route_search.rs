@@ -1,0 +1,106 @@
+//! Finds routes on which a request would run one plugin configuration. The search covers one
+//! *area*: a route, the routes of a service, or all routes.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::Scope;
+use kctl_shared::spec::Failure;
+
+use super::catalog::Config;
+use super::gaps::Reason;
+use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
+use super::places::Access;
+use crate::entities::{Kind, Query, row};
+use crate::matching::route::Route;
+
+pub enum Found {
+    /// At least one route. Those that need no credentials come first.
+    Routes(Vec<Route>),
+    Nothing(Reason),
+}
+
+/// Finds the routes in `area` on which Kong uses `config`. Routes with the same set of plugins would
+/// test the same thing, so it returns only one of them.
+pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<Found, Failure> {
+    if let Some(id) = &config.scope.consumer
+        && lookup.get(Kind::Consumers, id).await?.is_none()
+    {
+        return Ok(Found::Nothing(Reason::NoConsumer));
+    }
+    let mut candidates = list_candidates(lookup, config, area).await?;
+    candidates.sort_by_cached_key(|route| Access::guess(lookup.catalog, config, &route.scope()));
+
+    let mut routes = Vec::new();
+    let mut covered_plugin_sets = BTreeSet::new();
+    let mut last_obstacle = Reason::NoRoute;
+    for route in candidates {
+        let plugins = lookup.catalog.plugins_at(&route.scope());
+        if covered_plugin_sets.contains(&plugins) {
+            continue;
+        }
+        if let Some(obstacle) = find_obstacle(lookup, &route).await? {
+            last_obstacle = obstacle;
+            continue;
+        }
+        covered_plugin_sets.insert(plugins);
+        routes.push(route);
+    }
+    if routes.is_empty() {
+        return Ok(Found::Nothing(last_obstacle));
+    }
+    Ok(Found::Routes(routes))
+}
+
+/// Tells why no HTTP request can pass through `route`; `None` if one can.
+pub async fn find_obstacle(lookup: &Lookup<'_>, route: &Route) -> Result<Option<Reason>, Failure> {
+    if !route.is_http() {
+        return Ok(Some(Reason::NotHttp));
+    }
+    let Some(service_id) = row::parent(&route.row, "service") else {
+        // Kong runs the plugins of a route without a service too.
+        return Ok(None);
+    };
+    let Some(service) = lookup.get(Kind::Services, service_id).await? else {
+        return Ok(Some(Reason::NoRoute));
+    };
+    if !row::is_enabled(&service) {
+        return Ok(Some(Reason::ServiceDisabled));
+    }
+    // A declarative file may give the protocol as part of a URL, or leave it at HTTP.
+    let protocol = service["url"].as_str().or(service["protocol"].as_str());
+    if protocol.is_some_and(|text| !text.starts_with("http")) {
+        return Ok(Some(Reason::NotHttp));
+    }
+    Ok(None)
+}
+
+/// Lists some routes in `area` on which no more specific configuration overrides `config`.
+async fn list_candidates(
+    lookup: &Lookup<'_>,
+    config: &Config,
+    area: &Scope,
+) -> Result<Vec<Route>, Failure> {
+    let uses_config = |route: &Route| lookup.catalog.is_effective(config, &route.scope());
+    if let Some(id) = &area.route {
+        let row = lookup.get(Kind::Routes, id).await?;
+        let route = row.map(Route::for_rehearsal).filter(uses_config);
+        return Ok(Vec::from_iter(route));
+    }
+    if let Some(id) = &area.service {
+        return lookup
+            .scan_routes(Query::RoutesOfService(id), &uses_config)
+            .await;
+    }
+
+    // Any route will do. The first ones are cached, which spares each consumer's configuration a
+    // scan of its own.
+    let mut routes = lookup.list_first_routes().await?;
+    let may_have_more = routes.len() == MAX_SCANNED_ROUTES;
+    routes.retain(uses_config);
+    if routes.is_empty() && may_have_more {
+        return lookup
+            .scan_routes(Query::All(Kind::Routes), &uses_config)
+            .await;
+    }
+    Ok(routes)
+}

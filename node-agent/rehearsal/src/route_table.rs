@@ -1,43 +1,48 @@
 //! Attributes logged requests to routes, and finds the routes that a change affects.
 //!
-//! This is not Kong's router. A log has no headers and often no host, so the table finds the routes
-//! that *may* match, and drops the losers under each of Kong's routers. If several remain,
-//! their requests are counted together under one key.
+//! This is not Kong's router. A log has no headers and often no host, so it cannot always tell
+//! routes apart. Requests are therefore counted under a *key*, which stands for one of these:
 //!
-//! | Module | Job |
-//! |---|---|
-//! | `inventory` | Reads the routes, and gives them keys |
-//! | `rule` | Reduces a route's condition to what a log can show |
-//! | `rank` | Tells which of two matching routes wins |
-//! | `group` | Merges rules that have the same method, path and rank |
-//! | `index` | Finds the groups that may match a path |
-//! | `selection` | Resolves a change's selector |
+//! - One route.
+//! - A *cohort*: routes that look the same in a log, such as those that differ only in a header.
+//! - A *combination*: different routes or cohorts that could each have won the same request.
+//!
+//! Routes with the same methods, path and rank form a *group*, which is tested once. A request is
+//! attributed in three steps:
+//!
+//! 1. The index finds the groups that may match its path.
+//! 2. Each group names its *candidates*: the routes or cohorts that may match the request.
+//! 3. A candidate is dropped if another beats it under each of Kong's routers. The remaining
+//!    *winners* give the key.
 
+mod candidate;
+mod combinations;
+mod effects;
 mod group;
+mod grouping;
 mod index;
 mod inventory;
+mod keys;
 mod rank;
+mod request;
 mod rule;
 mod selection;
 
-use std::borrow::Cow;
-
-use kctl_shared::digest::Digest;
 use kctl_shared::routes::RouteKey;
-use rustc_hash::FxHashSet;
 
-use crate::matching::url::{normalize, split_port};
-use group::{Candidate, Cohorts, Group};
+use candidate::Candidate;
+use combinations::Combinations;
+use group::Group;
+use grouping::Cohorts;
 use index::PathIndex;
 use inventory::Entry;
+use request::{Request, extract_host, extract_path};
 use rule::Methods;
 
+pub use effects::PluginScopes;
 pub use inventory::{Inventory, Router};
-pub use selection::{PluginScopes, Selection};
+pub use selection::Selection;
 
-/// Most combinations of candidates. A route that matches only by host makes one with every other
-/// route. The requests of further combinations count only for the node.
-const MAX_COMBINATIONS: usize = 10_000;
 /// Most candidates for one request, because each is compared with all others.
 const MAX_CANDIDATES: usize = 64;
 
@@ -52,10 +57,9 @@ pub struct RouteTable {
     index: PathIndex,
     matches_by_host: bool,
 
-    /// The keys of candidates that requests have had together, in the order of their discovery.
-    combinations: Vec<Box<[RouteKey]>>,
-    combination_keys: FxHashSet<RouteKey>,
-    /// For each group, whether it may have had a request with [`Miss::TooManyRoutes`]; or empty.
+    combinations: Combinations,
+    /// For each group, whether it may have lost a request to [`Miss::TooManyRoutes`]. Empty until
+    /// that happens.
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
@@ -70,25 +74,17 @@ pub struct Attribution {
     pub is_tentative: bool,
 }
 
-/// Why a request counts only for the node.
+/// Why a request has no key. It then counts only in the totals of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
     NoRoute,
     TooManyRoutes,
 }
 
-/// What a log shows of a request, in the form that Kong's router gets.
-struct Request<'a> {
-    /// The methods that it may have had.
-    methods: Methods,
-    host: Option<&'a str>,
-    path: &'a str,
-}
-
 impl RouteTable {
     pub fn new(inventory: Inventory) -> Self {
         let routes = inventory.into_routes();
-        let (groups, cohorts) = group::merge_rules(&routes);
+        let (groups, cohorts) = grouping::build_groups(&routes);
         let (index, groups) = PathIndex::build(groups);
         let mut routes: Vec<Entry> = routes.into_iter().map(|route| route.entry).collect();
         routes.shrink_to_fit();
@@ -105,16 +101,17 @@ impl RouteTable {
         }
     }
 
-    /// Takes over the compiled patterns, and the combinations whose routes still exist, so that a
-    /// change finds their past.
+    /// Takes over from the table that this one replaces: the compiled patterns, and the combinations
+    /// whose routes still exist. Requests that were counted under their keys then keep a meaning.
     pub fn inherit_from(&mut self, former: Self) {
         group::inherit_compiled_paths(&mut self.groups, former.groups);
-        for keys in former.combinations {
-            let is_valid = keys
+        for combination in former.combinations.as_slice() {
+            if combination
+                .parts
                 .iter()
-                .all(|key| self.cohorts.contains_key(key) || self.find_position(*key).is_some());
-            if is_valid && self.combination_keys.insert(combine(&keys)) {
-                self.combinations.push(keys);
+                .all(|key| self.has_route_or_cohort(*key))
+            {
+                self.combinations.register(&combination.parts);
             }
         }
     }
@@ -137,25 +134,59 @@ impl RouteTable {
             path: &path,
         };
 
-        self.candidates.clear();
-        self.index.visit_groups(&path, |position| {
-            if self.candidates.len() <= MAX_CANDIDATES {
-                self.groups[position].add_candidates(&request, &mut self.candidates);
-            }
-        });
+        self.collect_candidates(&request);
         if self.candidates.is_empty() {
             return Err(Miss::NoRoute);
         }
-        let Some(key) = self.register_winners() else {
-            self.crowded.resize(self.groups.len(), false);
-            self.index
-                .visit_groups(&path, |position| self.crowded[position] = true);
+        let Some(key) = self.choose_key() else {
+            self.mark_crowded(&path);
             return Err(Miss::TooManyRoutes);
         };
         Ok(Attribution {
             key,
             is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
         })
+    }
+
+    /// Fills `candidates`, and stops once they exceed the limit.
+    fn collect_candidates(&mut self, request: &Request) {
+        self.candidates.clear();
+        self.index.visit_groups(request.path, |position| {
+            if self.candidates.len() <= MAX_CANDIDATES {
+                self.groups[position].add_candidates(request, &mut self.candidates);
+            }
+        });
+    }
+
+    /// Returns the key of the winners among `candidates`; `None` beyond the table's limits.
+    fn choose_key(&mut self) -> Option<RouteKey> {
+        if self.candidates.len() > MAX_CANDIDATES {
+            return None;
+        }
+        self.collect_winners();
+        match self.winners.as_slice() {
+            [] => None,
+            [only] => Some(*only),
+            several => self.combinations.register(several),
+        }
+    }
+
+    fn collect_winners(&mut self) {
+        self.winners.clear();
+        for candidate in &self.candidates {
+            if !self.candidates.iter().any(|other| other.beats(candidate)) {
+                self.winners.push(candidate.cohort.key);
+            }
+        }
+        // A route with several paths can be a candidate several times.
+        self.winners.sort_unstable();
+        self.winners.dedup();
+    }
+
+    fn mark_crowded(&mut self, path: &str) {
+        self.crowded.resize(self.groups.len(), false);
+        self.index
+            .visit_groups(path, |position| self.crowded[position] = true);
     }
 
     /// The keys that may have lost requests to [`Miss::TooManyRoutes`] since the last call.
@@ -166,7 +197,8 @@ impl RouteTable {
             .collect()
     }
 
-    /// Whether a route's path may match `target`, and has `segment` in its own text.
+    /// Whether a route may match `target` by a path that spells out `segment`. For the target
+    /// `/tags/1` and the segment `tags`, the path `/tags` does, and the path `/` does not.
     pub fn names_segment(&self, target: &[u8], segment: &str) -> bool {
         let mut is_named = false;
         if let Some(path) = extract_path(target) {
@@ -175,33 +207,6 @@ impl RouteTable {
             });
         }
         is_named
-    }
-
-    /// Returns the key for the candidates that may win; `None` beyond the table's limits.
-    fn register_winners(&mut self) -> Option<RouteKey> {
-        if self.candidates.len() > MAX_CANDIDATES {
-            return None;
-        }
-        self.winners.clear();
-        for candidate in &self.candidates {
-            if !self.candidates.iter().any(|other| other.beats(candidate)) {
-                self.winners.push(candidate.key());
-            }
-        }
-        self.winners.sort_unstable();
-        self.winners.dedup();
-        if self.winners.len() <= 1 {
-            return self.winners.first().copied();
-        }
-        let key = combine(&self.winners);
-        if !self.combination_keys.contains(&key) {
-            if self.combinations.len() >= MAX_COMBINATIONS {
-                return None;
-            }
-            self.combination_keys.insert(key);
-            self.combinations.push(self.winners.as_slice().into());
-        }
-        Some(key)
     }
 
     /// Finds a route by its name, or by its id if it has none. `None` also if several workspaces
@@ -218,18 +223,17 @@ impl RouteTable {
         found.next().is_none().then_some(route.key)
     }
 
-    /// Each key that stands for several routes, with its parts: routes, or earlier keys.
+    /// Lists the key of each cohort and then of each combination, with the keys of its parts.
     pub fn list_shared_keys(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
-        let cohorts = self.cohorts.iter().map(|(key, positions)| {
-            (
-                *key,
-                positions.iter().map(|at| self.routes[*at].key).collect(),
-            )
-        });
+        let cohorts = self
+            .cohorts
+            .iter()
+            .map(|(key, positions)| (*key, self.keys_at(positions)));
         let combinations = self
             .combinations
+            .as_slice()
             .iter()
-            .map(|keys| (combine(keys), keys.to_vec()));
+            .map(|combination| (combination.key, combination.parts.to_vec()));
         cohorts.chain(combinations).collect()
     }
 
@@ -242,45 +246,19 @@ impl RouteTable {
         keys.eq(other.routes.iter().map(|route| route.key))
     }
 
+    fn has_route_or_cohort(&self, key: RouteKey) -> bool {
+        self.cohorts.contains_key(&key) || self.find_position(key).is_some()
+    }
+
+    fn keys_at(&self, positions: &[usize]) -> Vec<RouteKey> {
+        positions.iter().map(|at| self.routes[*at].key).collect()
+    }
+
     fn find_position(&self, key: RouteKey) -> Option<usize> {
         self.routes
             .binary_search_by_key(&key, |route| route.key)
             .ok()
     }
-}
-
-/// Gives the same number on every node and in every version of the agent.
-fn hash(text: &str) -> u64 {
-    let digest = Digest::of(text.as_bytes());
-    u64::from_be_bytes(std::array::from_fn(|index| digest.0[index]))
-}
-
-/// Hashes a set of hashes.
-fn combine<'a>(hashes: impl IntoIterator<Item = &'a u64>) -> u64 {
-    hashes.into_iter().copied().fold(0, u64::wrapping_add)
-}
-
-/// `None` for a target that nginx rejects before Kong's router runs.
-fn extract_path(target: &[u8]) -> Option<Cow<'_, str>> {
-    let url = memchr::memchr(b'?', target).map_or(target, |query| &target[..query]);
-    let Ok(url) = str::from_utf8(url) else {
-        let repaired = String::from_utf8_lossy(url);
-        return Some(extract_path(repaired.as_bytes())?.into_owned().into());
-    };
-    if url.starts_with('/') {
-        return Some(normalize(url));
-    }
-    let (_scheme, rest) = url.split_once("://")?;
-    Some(normalize(rest.find('/').map_or("/", |at| &rest[at..])))
-}
-
-fn extract_host(authority: &[u8]) -> Option<Cow<'_, str>> {
-    let (host, _port) = split_port(str::from_utf8(authority).ok()?);
-    Some(if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        host.to_ascii_lowercase().into()
-    } else {
-        host.into()
-    })
 }
 
 #[cfg(test)]

@@ -39,6 +39,10 @@ pub enum Match {
 }
 
 impl Match {
+    pub fn and(self, other: Self) -> Self {
+        self.min(other)
+    }
+
     pub fn negate(self) -> Self {
         match self {
             Self::No => Self::Yes,

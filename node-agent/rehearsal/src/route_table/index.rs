@@ -1,7 +1,8 @@
-//! Finds the few groups that may match a path, by a literal text that each of them requires.
+//! Finds the few routes that may match a path, without testing them all. Routes with the same path
+//! form a *group*, and each group is filed under one *keyword*: a text that a path needs to match.
 //!
-//! A group's text is usually the start of its path. But hundreds of patterns may begin alike, as
-//! `/v\d+/orders` does. Those are filed under a later text, if possible a whole segment.
+//! The keyword is usually the start of the path. But hundreds of patterns may begin alike, as
+//! `/v\d+/orders` and `/v\d+/users` do. Those are filed under a later text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -15,18 +16,20 @@ use crate::matching::condition::Test;
 use crate::matching::pattern::Literals;
 
 /// Up to this many groups stay filed under the same start.
-const MAX_ALIKE: usize = 4;
+const MAX_GROUPS_OF_START: usize = 4;
 
+/// The groups of one keyword are next to each other, so a range gives their positions.
 #[derive(Debug, Default)]
 pub struct PathIndex {
-    /// The positions of groups, by the hash of their start. Comparing the text would cost another
-    /// miss of the cache. A client who crafts a collision could as well ask for the route itself.
+    /// By the hash of a start. The text itself is not compared, which saves a miss of the CPU's
+    /// cache. A crafted collision only counts a request for a route that the client could call
+    /// anyway.
     by_start: FxHashMap<u64, Range<usize>>,
-    /// Ascending.
+    /// The lengths of all starts, ascending. A path is looked up once for each.
     start_lengths: Vec<usize>,
-    /// The positions of groups, by the hash of a segment.
+    /// By the hash of a segment.
     by_segment: FxHashMap<u64, Range<usize>>,
-    /// Finds all other inner texts in one pass. `None` without such texts, and for gigabytes of them.
+    /// Finds all other keywords in one pass. `None` if there are none, or too many to build it.
     searcher: Option<AhoCorasick>,
     /// The positions of groups, for each pattern of `searcher`.
     by_inner_text: Vec<Range<usize>>,
@@ -41,6 +44,12 @@ enum Place {
     Anywhere,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Keyword<'a> {
+    text: &'a [u8],
+    place: Place,
+}
+
 impl PathIndex {
     /// Also returns the groups, in the order that its positions refer to.
     pub fn build(groups: Vec<Group>) -> (Self, Vec<Group>) {
@@ -48,7 +57,7 @@ impl PathIndex {
         let mut index = Self::default();
         let mut ordered = Vec::with_capacity(groups.len());
         let mut inner_texts = Vec::new();
-        for ((text, place), groups) in file_groups(groups, &required) {
+        for (Keyword { text, place }, groups) in file_groups(groups, &required) {
             let positions = ordered.len()..ordered.len() + groups.len();
             ordered.extend(groups);
             match place {
@@ -124,32 +133,51 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
         .ok()
 }
 
-/// Chooses one of the `required` texts for each group, and lists the groups of each text.
-fn file_groups(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<(&[u8], Place), Vec<Group>> {
-    let mut uses: BTreeMap<(&[u8], Place), usize> = BTreeMap::new();
+/// Lists the groups of each keyword. `required` has the texts that each group needs in a path.
+fn file_groups(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<Keyword<'_>, Vec<Group>> {
+    let mut frequencies: BTreeMap<Keyword, usize> = BTreeMap::new();
     for literals in required {
-        for text in list_inner_texts(literals).chain([(&literals.start[..], Place::Start)]) {
-            *uses.entry(text).or_default() += 1;
+        for keyword in list_inner_keywords(literals).chain([start_keyword(literals)]) {
+            *frequencies.entry(keyword).or_default() += 1;
         }
     }
 
-    let mut by_text: BTreeMap<_, Vec<Group>> = BTreeMap::new();
+    let mut by_keyword: BTreeMap<_, Vec<Group>> = BTreeMap::new();
     for (group, literals) in groups.into_iter().zip(required) {
-        let start = (&literals.start[..], Place::Start);
-        let key = match list_inner_texts(literals).min_by_key(|text| uses[text]) {
-            Some(text) if uses[&start] > MAX_ALIKE.max(uses[&text]) => text,
-            _ => start,
-        };
-        by_text.entry(key).or_default().push(group);
+        let keyword = choose_keyword(literals, &frequencies);
+        by_keyword.entry(keyword).or_default().push(group);
     }
-    by_text
+    by_keyword
 }
 
+/// Takes the start, unless many groups share it and an inner text is rarer.
+fn choose_keyword<'a>(
+    literals: &'a Literals,
+    frequencies: &BTreeMap<Keyword<'a>, usize>,
+) -> Keyword<'a> {
+    let start = start_keyword(literals);
+    if frequencies[&start] <= MAX_GROUPS_OF_START {
+        return start;
+    }
+    list_inner_keywords(literals)
+        .filter(|inner| frequencies[inner] < frequencies[&start])
+        .min_by_key(|inner| frequencies[inner])
+        .unwrap_or(start)
+}
+
+fn start_keyword(literals: &Literals) -> Keyword<'_> {
+    Keyword {
+        text: &literals.start,
+        place: Place::Start,
+    }
+}
+
+/// Collects the texts that a path needs to pass all tests of `group`. Of two starts, such as `/a`
+/// and `/a/b`, `max` keeps the longer.
 fn find_literals(group: &Group) -> Literals {
     let mut all = Literals::default();
     for test in group.path_tests() {
         match test {
-            // Starts that do not contradict each other sort by length.
             Test::Equals(text) | Test::Prefix(text) => {
                 all.start = all.start.max(text.clone().into())
             }
@@ -165,12 +193,18 @@ fn find_literals(group: &Group) -> Literals {
 }
 
 /// Segments come first, because they are the quickest to find.
-fn list_inner_texts(literals: &Literals) -> impl Iterator<Item = (&[u8], Place)> {
+fn list_inner_keywords(literals: &Literals) -> impl Iterator<Item = Keyword<'_>> {
     let texts = literals.inner.iter().map(Vec::as_slice);
     let segments = texts.clone().flat_map(list_segments);
     // Most paths have any single character, such as a slash.
     let longer_texts = texts.filter(|text| text.len() > 1);
     segments
-        .map(|segment| (segment, Place::Segment))
-        .chain(longer_texts.map(|text| (text, Place::Anywhere)))
+        .map(|text| Keyword {
+            text,
+            place: Place::Segment,
+        })
+        .chain(longer_texts.map(|text| Keyword {
+            text,
+            place: Place::Anywhere,
+        }))
 }

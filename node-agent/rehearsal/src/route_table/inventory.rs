@@ -1,4 +1,9 @@
-//! Reads Kong's routes row by row, and keeps only what a table needs.
+//! Reads Kong's routes one by one, and keeps only what is needed to attribute logged requests.
+//!
+//! - A route's *key* is the number under which its requests are counted. It is the same on all
+//!   nodes.
+//! - Its *matchers* are the fields that Kong compares with a request, such as `hosts` and `paths`.
+//! - Its *rules* are the ways to match it: one for each pair of a host and a path.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -8,9 +13,9 @@ use kctl_shared::routes::RouteKey;
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
+use super::keys::{combine, hash};
 use super::rank::{LIST_MATCHERS, Rank};
 use super::rule::{self, Rule};
-use super::{combine, hash};
 use crate::entities::store::mark_regex_paths;
 use crate::entities::{Kind, Query, Source, row};
 use crate::matching::route::Route;
@@ -39,15 +44,22 @@ pub(super) struct Entry {
     pub key: RouteKey,
     pub identity: Identity,
     pub service: Option<Arc<Identity>>,
+    /// The position of its workspace among those that were read.
     pub workspace: usize,
     pub is_http: bool,
     pub has_paths: bool,
 }
 
+/// The id and name of a route or a service.
 #[derive(Debug)]
 pub(super) struct Identity {
     pub id: Box<str>,
     name: Option<Box<str>>,
+}
+
+struct Service {
+    identity: Arc<Identity>,
+    is_enabled: bool,
 }
 
 #[derive(Debug)]
@@ -61,7 +73,7 @@ pub(super) struct ParsedRoute {
 pub(super) struct RankedRule {
     pub rule: Rule,
     pub rank: Rank,
-    /// Identifies the tests that no log can answer; `None` without such tests.
+    /// The hash of the tests that no log can answer, such as those of headers; `None` without any.
     pub hidden_tests: Option<u64>,
 }
 
@@ -84,33 +96,31 @@ impl Inventory {
     pub async fn read(workspaces: &[impl Source], router: Router) -> Result<Self, Failure> {
         let mut inventory = Self::default();
         for (workspace, source) in workspaces.iter().enumerate() {
-            let mut services = BTreeMap::new();
-            let mut add_service = |row: Value| {
-                let service = (Arc::new(Identity::of(&row)), row["enabled"] != false);
-                services.insert(row::id(&row).to_owned(), service);
-                ControlFlow::Continue(())
-            };
-            source
-                .scan(Query::All(Kind::Services), &mut add_service)
-                .await?;
-            inventory.row_count += services.len();
-
-            let mut add_route = |row: Value| {
-                inventory.row_count += 1;
-                let service = row::parent(&row, "service").and_then(|id| services.get(id));
-                if service.is_none_or(|(_, is_enabled)| *is_enabled) {
-                    let service = service.map(|(identity, _)| identity.clone());
-                    inventory
-                        .routes
-                        .push(parse_route(row, service, workspace, router));
-                }
-                ControlFlow::Continue(())
-            };
-            source
-                .scan(Query::All(Kind::Routes), &mut add_route)
-                .await?;
+            inventory.add_workspace(source, workspace, router).await?;
         }
         Ok(inventory)
+    }
+
+    async fn add_workspace(
+        &mut self,
+        source: &dyn Source,
+        workspace: usize,
+        router: Router,
+    ) -> Result<(), Failure> {
+        let services = read_services(source).await?;
+        self.row_count += services.len();
+
+        let mut add_route = |row: Value| {
+            self.row_count += 1;
+            let service = row::parent(&row, "service").and_then(|id| services.get(id));
+            if service.is_none_or(|service| service.is_enabled) {
+                let service = service.map(|service| service.identity.clone());
+                self.routes
+                    .push(parse_route(row, service, workspace, router));
+            }
+            ControlFlow::Continue(())
+        };
+        source.scan(Query::All(Kind::Routes), &mut add_route).await
     }
 
     /// How many rows were read.
@@ -122,7 +132,8 @@ impl Inventory {
     pub(super) fn into_routes(self) -> Vec<ParsedRoute> {
         let mut routes = self.routes;
         routes.sort_by_key(|route| (route.entry.key, route.matchers_hash));
-        // Workspaces can have the same names, and unnamed routes the same matchers.
+        // Workspaces can have the same names, and unnamed routes the same matchers. Such routes are
+        // numbered, in an order that is the same on all nodes.
         for namesakes in routes.chunk_by_mut(|one, next| one.entry.key == next.entry.key) {
             for (number, route) in namesakes.iter_mut().enumerate().skip(1) {
                 route.entry.key = hash(&format!("{} {number}", route.entry.key));
@@ -131,6 +142,21 @@ impl Inventory {
         routes.sort_by_key(|route| route.entry.key);
         routes
     }
+}
+
+/// Returns the services by their ids.
+async fn read_services(source: &dyn Source) -> Result<BTreeMap<String, Service>, Failure> {
+    let mut services = BTreeMap::new();
+    let mut add = |row: Value| {
+        let service = Service {
+            identity: Arc::new(Identity::of(&row)),
+            is_enabled: row::is_enabled(&row),
+        };
+        services.insert(row::id(&row).to_owned(), service);
+        ControlFlow::Continue(())
+    };
+    source.scan(Query::All(Kind::Services), &mut add).await?;
+    Ok(services)
 }
 
 fn parse_route(
@@ -144,9 +170,13 @@ fn parse_route(
     }
     let identity = Identity::of(&row);
     let matchers_hash = hash_matchers(&row, &LIST_MATCHERS);
-    let entry = Entry {
+    let key = match &identity.name {
+        Some(name) => hash(name),
         // Without a database, an unnamed route gets another id on each node and at each reload.
-        key: identity.name.as_deref().map_or(matchers_hash, hash),
+        None => matchers_hash,
+    };
+    let entry = Entry {
+        key,
         identity,
         service,
         workspace,
@@ -166,37 +196,41 @@ fn parse_route(
 }
 
 fn list_rules(route: &Route, router: Router) -> Vec<RankedRule> {
-    let row = &route.row;
-    let has_snis = row["snis"][0].is_string();
-    let rank_rule = |rule: Rule| {
-        let mut hidden = Vec::new();
-        if rule.has_hidden_tests || has_snis {
-            let mut lists = LIST_MATCHERS.to_vec();
-            lists.retain(|field| *field != "paths");
-            hidden.push(hash_matchers(row, &lists));
-        }
-        if router == Router::Expressions && !matches_both_schemes(row) {
-            hidden.push(hash(&row["protocols"].to_string()));
-        }
-        RankedRule {
-            rank: Rank::of(route, &rule),
-            hidden_tests: (!hidden.is_empty()).then(|| combine(&hidden)),
-            rule,
-        }
-    };
     let mut rules: Vec<_> = rule::expand(&route.condition())
         .into_iter()
-        .map(rank_rule)
+        .map(|rule| RankedRule {
+            rank: Rank::of(route, &rule),
+            hidden_tests: hash_hidden_tests(&route.row, &rule, router),
+            rule,
+        })
         .collect();
     rules.shrink_to_fit();
     rules
 }
 
-/// A route for HTTPS alone matches plain requests too, and answers them with 426.
-fn matches_both_schemes(row: &Value) -> bool {
-    row::texts(&row["protocols"]) == ["https"]
-        || (row::has_protocol(row, &["http", "grpc"])
-            && row::has_protocol(row, &["https", "grpcs"]))
+/// Hashes what a request needs for `rule` and a log does not show. Routes that differ only in their
+/// paths get the same hash: a request passes the hidden tests of both or of neither.
+fn hash_hidden_tests(route: &Value, rule: &Rule, router: Router) -> Option<u64> {
+    let mut hashes = Vec::new();
+    let has_snis = route["snis"][0].is_string();
+    if rule.has_hidden_tests || has_snis {
+        let mut all_but_paths = LIST_MATCHERS.to_vec();
+        all_but_paths.retain(|field| *field != "paths");
+        hashes.push(hash_matchers(route, &all_but_paths));
+    }
+    if router == Router::Expressions && !matches_both_schemes(route) {
+        hashes.push(hash(&route["protocols"].to_string()));
+    }
+    (!hashes.is_empty()).then(|| combine(&hashes))
+}
+
+/// Whether the route matches requests with and without TLS.
+fn matches_both_schemes(route: &Value) -> bool {
+    // A route for HTTPS alone matches plain requests too, and answers them with 426.
+    if row::texts(&route["protocols"]) == ["https"] {
+        return true;
+    }
+    row::has_protocol(route, &["http", "grpc"]) && row::has_protocol(route, &["https", "grpcs"])
 }
 
 /// Hashes `lists`, the headers and the expression, however the source writes an empty field.

@@ -1,9 +1,13 @@
-//! Reduces a route's condition to *rules*: alternatives that test only what a log can show.
+//! Reduces a route's condition to *rules*: alternatives that test only what an access log can show,
+//! which is the method, the host and the path. A route with two hosts and three paths has six
+//! rules.
+//!
+//! Any other test, such as that of a header, is *hidden*: a rule only notes that it has one.
 
 use crate::matching::condition::{Case, Condition, Match, Test};
 use crate::matching::draft::Field;
 
-/// Nested alternatives multiply. Beyond this number, a part of the condition counts as unknown.
+/// Nested alternatives intersect_pairwise. Beyond this number, a part of the condition counts as unknown.
 const MAX_RULES: usize = 1_024;
 const USUAL_METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
 
@@ -15,6 +19,7 @@ impl Methods {
     const ALL: Self = Self(u8::MAX);
     const OTHER: Self = Self(1 << USUAL_METHODS.len());
 
+    /// The methods that a request may have had: all of them, if the log does not say.
     pub fn of_request(method: Option<&[u8]>) -> Self {
         method.map_or(Self::ALL, Self::named)
     }
@@ -26,14 +31,22 @@ impl Methods {
         position.map_or(Self::OTHER, |position| Self(1 << position))
     }
 
+    /// Whether a route with these methods matches a request that had one of `request`.
     pub fn evaluate(self, request: Self) -> Match {
-        if self.0 & request.0 == 0 {
-            Match::No
-        } else if self == Self::ALL || request.0 & Self::OTHER.0 == 0 {
+        if self == Self::ALL {
             Match::Yes
-        } else {
+        } else if !self.overlaps(request) {
+            Match::No
+        } else if request.overlaps(Self::OTHER) {
+            // The method is unknown, or one of the many that share a bit.
             Match::Maybe
+        } else {
+            Match::Yes
         }
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
     }
 }
 
@@ -68,7 +81,7 @@ impl Rule {
     fn from_test(field: &Field, case: Case, test: &Test) -> Self {
         let mut rule = Self::ALWAYS;
         match (field, case, test) {
-            // A test for presence, as `!=` implies it.
+            // Every request has a method and a path, and every text contains the empty one.
             (Field::Method | Field::Path, _, Test::Contains(text)) if text.is_empty() => {}
             (Field::Method, Case::Original, Test::Equals(method)) => {
                 rule.methods = Methods::named(method.as_bytes());
@@ -80,6 +93,7 @@ impl Rule {
         rule
     }
 
+    /// The rule for "not `condition`". Only a single path or a usual method can be excluded.
     fn from_negation(condition: &Condition) -> Self {
         let mut rule = Self::ALWAYS;
         match condition {
@@ -97,6 +111,7 @@ impl Rule {
         rule
     }
 
+    /// The rule for "both match". A rule holds one test of the host, so a second becomes hidden.
     fn intersect(&self, other: &Self) -> Self {
         let has_two_hosts = self.host.is_some() && other.host.is_some();
         Self {
@@ -116,7 +131,10 @@ impl Rule {
 /// Each request that meets `condition` matches one of the rules.
 pub fn expand(condition: &Condition) -> Vec<Rule> {
     match condition {
-        Condition::All(parts) => parts.iter().map(expand).fold(vec![Rule::ALWAYS], multiply),
+        Condition::All(parts) => parts
+            .iter()
+            .map(expand)
+            .fold(vec![Rule::ALWAYS], intersect_pairwise),
         Condition::Any(parts) => merge_methods(parts.iter().flat_map(expand).collect()),
         Condition::Not(inner) => vec![Rule::from_negation(inner)],
         Condition::Test(field, case, test) => vec![Rule::from_test(field, *case, test)],
@@ -124,9 +142,11 @@ pub fn expand(condition: &Condition) -> Vec<Rule> {
     }
 }
 
-fn multiply(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
-    // Paths come after hosts, and have to stay because they decide the rank.
-    if earlier.len() > 1 && later.len() > 1 && earlier.len() * later.len() > MAX_RULES {
+/// Turns "(a or b) and (c or d)" into the alternatives ac, ad, bc and bd.
+fn intersect_pairwise(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
+    let multiplies = earlier.len() > 1 && later.len() > 1;
+    if multiplies && earlier.len() * later.len() > MAX_RULES {
+        // Give up the earlier part, a route's hosts. Its paths decide which route Kong prefers.
         earlier = vec![Rule::hidden()];
     }
     earlier
@@ -135,6 +155,7 @@ fn multiply(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
         .collect()
 }
 
+/// Merges alternatives such as "GET or POST" into one rule, unless one tests a host or a path.
 fn merge_methods(alternatives: Vec<Rule>) -> Vec<Rule> {
     if alternatives.iter().any(Rule::tests_url) {
         return alternatives;

@@ -1,0 +1,126 @@
+//! Sorts Kong's routes by what an access log can tell apart.
+//!
+//! - A *rule* is one way to match a route: its methods, with one of its hosts and one of its paths.
+//! - A *group* has the rules with the same methods, path and rank in Kong's router.
+//! - A *cohort* has the routes of a group that look the same in the log, so their requests are
+//!   counted under one key. A group has a cohort for each host, and one for logs without hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::routes::RouteKey;
+use serde_json::json;
+
+use super::candidate::Cohort;
+use super::group::{Group, Hosts, host_name};
+use super::inventory::{ParsedRoute, RankedRule};
+use super::keys::{combine, describe, hash};
+use crate::matching::condition::Test;
+
+/// For each cohort of several routes, their sorted positions in the table.
+pub type Cohorts = BTreeMap<RouteKey, Vec<usize>>;
+
+/// One rule of one route.
+struct Member<'a> {
+    ranked: &'a RankedRule,
+    route_position: usize,
+    route_key: RouteKey,
+    /// The hash of what the rules of a group share.
+    group_id: u64,
+    /// The hash of its test of the host, if it has one.
+    host_id: Option<u64>,
+}
+
+/// The requests that a cohort is for.
+#[derive(Clone, Copy)]
+enum Host {
+    /// The log shows the host, and it is the one that all members of the cohort ask for.
+    Logged,
+    Unknown,
+}
+
+pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
+    let mut members = Vec::new();
+    for (route_position, route) in routes.iter().enumerate() {
+        members.extend(route.rules.iter().map(|ranked| Member {
+            ranked,
+            route_position,
+            route_key: route.entry.key,
+            group_id: identify_group(ranked),
+            host_id: ranked.rule.host.as_ref().map(identify_host),
+        }));
+    }
+    members.sort_by_key(|member| (member.group_id, member.host_id));
+
+    let mut cohorts = Cohorts::new();
+    let groups = members
+        .chunk_by(|one, next| one.group_id == next.group_id)
+        .map(|members| build_group(members, &mut cohorts))
+        .collect();
+    (groups, cohorts)
+}
+
+fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
+    let mut hosts = Hosts::default();
+    for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
+        if let Some(test) = &same_host[0].ranked.rule.host {
+            hosts.add(test, build_cohort(same_host, Host::Logged, cohorts));
+        }
+    }
+    let all_routes = build_cohort(members, Host::Unknown, cohorts);
+    let RankedRule { rule, rank, .. } = members[0].ranked;
+    Group::new(members[0].group_id, rule, *rank, all_routes, hosts)
+}
+
+/// Builds the cohort of `members`, and adds it to `cohorts` if it has several routes.
+fn build_cohort(members: &[Member], host: Host, cohorts: &mut Cohorts) -> Cohort {
+    let positions: BTreeSet<usize> = members.iter().map(|member| member.route_position).collect();
+    let key = if positions.len() == 1 {
+        members[0].route_key
+    } else {
+        let key = derive_shared_key(&members[0], host);
+        cohorts.insert(key, positions.into_iter().collect());
+        key
+    };
+
+    // `None` as soon as one member has no hidden test, because that member surely matches.
+    let hidden_tests: Option<BTreeSet<u64>> = members
+        .iter()
+        .map(|member| hash_hidden_tests(member, host))
+        .collect();
+    Cohort {
+        key,
+        hidden_tests: hidden_tests.as_ref().map(combine),
+    }
+}
+
+/// Derives a cohort's key from what its routes share, so that it stays when a route is added.
+fn derive_shared_key(member: &Member, host: Host) -> RouteKey {
+    let shared_host = match host {
+        Host::Logged => member.host_id,
+        Host::Unknown => None,
+    };
+    hash(&json!([member.group_id, shared_host]).to_string())
+}
+
+/// Hashes the member's *hidden tests*: those that the log cannot answer, such as a test of a
+/// header. `None` if it has none.
+fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
+    let hidden_host = match host {
+        Host::Logged => None,
+        Host::Unknown => member.host_id,
+    };
+    match (hidden_host, member.ranked.hidden_tests) {
+        (Some(host), Some(others)) => Some(hash(&format!("{host} {others}"))),
+        (host, others) => host.or(others),
+    }
+}
+
+fn identify_host(test: &Test) -> u64 {
+    hash(&host_name(test).unwrap_or_else(|| describe(test)))
+}
+
+fn identify_group(RankedRule { rule, rank, .. }: &RankedRule) -> u64 {
+    let path: Vec<_> = rule.path.iter().map(describe).collect();
+    let excluded: Vec<_> = rule.excluded_paths.iter().map(describe).collect();
+    hash(&json!([rule.methods.0, rule.host.is_some(), path, excluded, rank]).to_string())
+}

@@ -15,6 +15,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::RotateAuthorityRequest;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::time::Timestamp;
 
 use super::Api;
@@ -144,13 +145,13 @@ impl Api {
         let time_to_notice = RENEWAL_CHECK_INTERVAL + POLL_INTERVAL;
         tokio::time::sleep(time_to_notice.saturating_sub(authority_age)).await;
 
-        let started_at = tokio::time::Instant::now();
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(RENEWAL_TIMEOUT);
         loop {
             let behind = self.machines_without_newest_certificate(force).await?;
             if behind.is_empty() {
                 return Ok(());
             }
-            if started_at.elapsed() > RENEWAL_TIMEOUT {
+            if let Err(TimedOut) = poller.pause().await {
                 let message = format!(
                     "no certificate of the newest authority was seen from {}",
                     join_names(&behind)
@@ -159,7 +160,6 @@ impl Api {
                     "start them; or remove such members, and lock such nodes out with --force",
                 ));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -15,12 +15,13 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_net::network::find_fault;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
+use kctl_shared::runtime::{BlockingPoller, TimedOut};
 
 use super::journal::Journal;
 
@@ -119,14 +120,14 @@ fn open_sled(path: &Path) -> Result<sled::Db, Fault> {
         .path(path)
         .cache_capacity(CACHE_BYTES)
         .flush_every_ms(None);
-    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    let poller = BlockingPoller::every(RELEASE_POLL_INTERVAL).for_at_most(RELEASE_TIMEOUT);
     loop {
         // sled panics on a truncated file.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
             Ok(Ok(db)) => return Ok(db),
             // sled's threads release a store that this process closed with a delay.
-            Ok(Err(error)) if is_locked(&error) && Instant::now() < deadline => {
-                std::thread::sleep(RELEASE_POLL_INTERVAL);
+            Ok(Err(error)) if is_locked(&error) => {
+                poller.pause().map_err(|TimedOut| corrupt(path, error))?;
             }
             Ok(Err(error)) => return Err(corrupt(path, error)),
             Err(_panic) => return Err(corrupt(path, "sled cannot read its file")),

@@ -13,13 +13,14 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_package::{
     Evaluator, LoadOptions, LoadedPackage, Sources, packing_error, read, sources_of,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::{BlockingPoller, TimedOut};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::is_rockspec;
@@ -251,18 +252,17 @@ fn run_luarocks(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), 
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
 fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
-    let deadline = Instant::now() + BUILD_TIMEOUT;
+    let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(BUILD_TIMEOUT);
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        if Instant::now() >= deadline {
+        if let Err(TimedOut) = poller.pause() {
             // This fails if the group is already empty, which is fine.
             let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
             child.wait()?;
             return Ok(None);
         }
-        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -16,6 +16,7 @@ use kctl_sandbox::dev::{Plan, Request, health, ports, supervise};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
+use kctl_shared::runtime::Poller;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
@@ -128,12 +129,10 @@ async fn down(dir: &Path) -> Outcome {
         && rustix::process::kill_process(pid, rustix::process::Signal::TERM).is_ok()
     {
         // The supervisor deletes the file once all processes have ended.
-        let exit = tokio::time::timeout(STOP_TIMEOUT, async {
-            while dir.join("dev.pid").exists() && rustix::process::test_kill_process(pid).is_ok() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        });
-        if exit.await.is_err() {
+        let has_exited =
+            || !dir.join("dev.pid").exists() || rustix::process::test_kill_process(pid).is_err();
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
+        if !poller.until(has_exited).await {
             return Err(Fault::new(
                 Code::DEV_STUCK,
                 "the supervisor did not stop within 60 seconds",

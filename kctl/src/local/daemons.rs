@@ -178,7 +178,7 @@ impl Daemons {
                 .map(Response::into_inner);
             node.is_ok_and(|node| node.has_newest_spec)
         };
-        poll_until(&self.client, has_reported).await?;
+        wait_for_start(&self.client, has_reported).await?;
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
@@ -221,7 +221,7 @@ impl EmbeddedAgent {
             // Wait for the leader here: an agent that finds none pauses before its next try.
             let (_, election) = tokio::join!(
                 self.gateway.warm_up(self.changes_plugins),
-                poll_until(&self.client, is_leader_ready)
+                wait_for_start(&self.client, is_leader_ready)
             );
             election?;
 
@@ -313,11 +313,12 @@ async fn is_leader_ready(connection: Connection) -> bool {
 }
 
 /// Polls `condition` more often than the client's retries would, to start the command sooner.
-async fn poll_until(
+async fn wait_for_start(
     client: &Client,
     condition: impl AsyncFn(Connection) -> bool,
 ) -> Result<(), Fault> {
     let connection = client.connect_any().await?;
+    // Unlike a `Poller`, the timeout also ends a request that hangs.
     let poll = async {
         while !condition(connection.clone()).await {
             tokio::time::sleep(POLL_INTERVAL).await;

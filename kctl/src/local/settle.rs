@@ -17,6 +17,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{GetOperationRequest, NodeView, StatusView, WaitingOn};
+use kctl_shared::runtime::Poller;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_shared::word::{Tone, mark};
 use tokio::time::Instant;
@@ -135,11 +136,15 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
         eprintln!("… finishing  the migrations");
     }
-    let start = Instant::now();
-    while gateway.is_changing()
-        || (gateway.has_migrations_to_finish() && start.elapsed() < MIGRATIONS_START_TIMEOUT)
+    let poller = Poller::every(POLL_INTERVAL);
+    let is_done = || !gateway.is_changing() && !gateway.has_migrations_to_finish();
+    if !poller
+        .for_at_most(MIGRATIONS_START_TIMEOUT)
+        .until(is_done)
+        .await
     {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // The limit is only for their start. Work that has begun may take any time.
+        poller.until(|| !gateway.is_changing()).await;
     }
     warn(
         gateway
@@ -151,16 +156,13 @@ pub async fn wait_for_migrations(gateway: &Kong) {
 /// Waits briefly until the agent has stopped the plugin servers that only old workers use. It does
 /// so once the last old worker has exited. Warns if such a server still runs.
 pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
-    let start = Instant::now();
     let limit = if effect == Effect::Changes {
         OLD_SERVERS_TIMEOUT
     } else {
         Duration::ZERO
     };
-    while !gateway.old_servers().is_empty() && start.elapsed() < limit {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    if !gateway.old_servers().is_empty() {
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(limit);
+    if !poller.until(|| gateway.old_servers().is_empty()).await {
         warn([
             "old workers still use a former plugin server; to end it after them: \
              kctl status --local",

@@ -11,6 +11,7 @@ use std::time::Duration;
 use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::{self, Code};
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::Poller;
 
 use super::files::Service;
 use super::machine::{self, write_error};
@@ -73,15 +74,11 @@ impl Daemon {
         ready: impl Future<Output = Result<(), Fault>>,
         timeout: Duration,
     ) -> Outcome {
-        let exit = async {
-            while !self.has_exited() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
+        let exit = Poller::every(POLL_INTERVAL).until(|| self.has_exited());
         // The futures that lose only read, so they can be dropped at any point.
         let has_exited = tokio::select! {
             ready = ready => return Ok(ready?),
-            () = exit => true,
+            has_exited = exit => has_exited,
             () = tokio::time::sleep(timeout) => false,
         };
 

@@ -32,6 +32,7 @@ use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::process::ProcessTree;
 use kctl_kong_adapter::{Kong, Limits};
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::Poller;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
@@ -395,15 +396,12 @@ impl<'a> Repairer<'a> {
     }
 
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn wait_for_old_workers(&self) {
-        let deadline = tokio::time::Instant::now() + OLD_WORKER_TIMEOUT;
         let has_old_workers = || {
             ProcessTree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some())
         };
-        while has_old_workers() && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(OLD_WORKER_TIMEOUT);
+        poller.until(|| !has_old_workers()).await;
     }
 
     /// Migrates the plugins that do not come with Kong.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::BlockingPoller;
 
 use crate::guarded::{Place, is_same_file};
 use crate::rights::Rights;
@@ -190,14 +191,9 @@ fn is_locked_by_writer(directory: &File) -> bool {
 
 /// Locks `file`. Returns false if another process keeps the lock for [`LOCK_TIMEOUT`].
 pub fn lock_with_timeout(file: &File) -> bool {
-    let deadline = Instant::now() + LOCK_TIMEOUT;
-    while !try_lock(file) {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
+    BlockingPoller::every(POLL_INTERVAL)
+        .for_at_most(LOCK_TIMEOUT)
+        .until(|| try_lock(file))
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use std::{fs, io};
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_host::rights::Rights;
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::Poller;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal, kill_process_group};
 use sha2::{Digest as _, Sha256};
@@ -217,13 +218,12 @@ impl Scratch {
 
     /// Kills a Kong that runs in it, and waits for the end of its master. It has no clients and
     /// nothing to save.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn stop(&self) {
         kill_all(&self.prefix());
-        let deadline = tokio::time::Instant::now() + STOP_LIMIT;
-        while ProcessTree::of(&self.prefix()).is_some() && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        Poller::every(POLL_INTERVAL)
+            .for_at_most(STOP_LIMIT)
+            .until(|| ProcessTree::of(&self.prefix()).is_none())
+            .await;
     }
 }
 

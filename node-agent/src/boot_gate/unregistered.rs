@@ -19,6 +19,7 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent as pb;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::NodeSpec;
 use tokio::time::Instant;
 
@@ -105,6 +106,7 @@ pub(super) async fn request_spec(
     sources: &mut [BootSource],
     deadline: Instant,
 ) -> Result<NodeSpec, Fault> {
+    let poller = Poller::every(RETRY_PAUSE).with_deadline(deadline);
     loop {
         match ask_all_members(sources).await {
             Ok((member, spec)) => {
@@ -112,8 +114,7 @@ pub(super) async fn request_spec(
                 return Ok(spec);
             }
             // Retry even after a rejection: a new cluster may not have stored its tokens yet.
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
-            Err(fault) => return Err(fault),
+            Err(fault) => poller.pause().await.map_err(|TimedOut| fault)?,
         }
     }
 }

@@ -11,6 +11,7 @@ use kctl_kong::process::supervised::Stream;
 use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::Poller;
 use rustix::process::{Pid, Signal, WaitOptions};
 
 use super::directory::Directory;
@@ -139,10 +140,8 @@ impl AgentProcess {
         };
         async move {
             let Some(pid) = killed_pid else { return };
-            let deadline = Instant::now() + KILL_TIMEOUT;
-            while is_still_running(pid) && Instant::now() < deadline {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            let poller = Poller::every(POLL_INTERVAL).for_at_most(KILL_TIMEOUT);
+            poller.until(|| !is_still_running(pid)).await;
         }
     }
 }

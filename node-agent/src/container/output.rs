@@ -10,9 +10,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_kong::process::supervised::Stream;
+use kctl_shared::runtime::Poller;
 use rustix::fs::Mode;
 
 /// The capacity of a pipe.
@@ -58,10 +59,10 @@ pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()
 
 /// Waits a moment for the threads of [`tee`].
 pub async fn flush(threads: &[JoinHandle<()>]) {
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
-    while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < deadline {
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    Poller::every(RETRY_PAUSE)
+        .for_at_most(FLUSH_TIMEOUT)
+        .until(|| threads.iter().all(JoinHandle::is_finished))
+        .await;
 }
 
 /// Writes everything from `pipe` to the container's stream, and queues it for the copy.

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_host::directory_lock::LockFile;
 use kctl_host::disk::{self, io_failure};
@@ -31,6 +31,7 @@ use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -489,24 +490,23 @@ impl RockTree<'_> {
     }
 
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
         let not_writable = |error| self.not_writable_failure(work_dir, &error);
         self.create_writable_dirs(work_dir).map_err(not_writable)?;
 
-        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(LOCK_TIMEOUT);
         let file = loop {
             match LockFile::try_take(self.tree) {
                 Ok(file) => break file,
                 Err(TryLockError::Error(error)) => return Err(not_writable(error)),
-                Err(TryLockError::WouldBlock) if Instant::now() > deadline => {
-                    let message = format!(
-                        "another process is changing the tree {}",
-                        self.tree.display()
-                    );
-                    return Err(Failure::new(Code::TREE_BUSY, message));
-                }
-                Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(TryLockError::WouldBlock) => {}
+            }
+            if let Err(TimedOut) = poller.pause().await {
+                let message = format!(
+                    "another process is changing the tree {}",
+                    self.tree.display()
+                );
+                return Err(Failure::new(Code::TREE_BUSY, message));
             }
         };
         // LuaRocks inherits the lock, so the tree stays locked if LuaRocks outlives this agent.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kctl_shared::proto::v1::EncryptRequest;
+use kctl_shared::runtime::{Poller, TimedOut};
 use serde_json::json;
 
 use crate::client::AuthApi;
@@ -25,7 +26,7 @@ pub async fn run(
     timeout: Duration,
 ) -> Outcome {
     let name = choose_name(global)?;
-    let deadline = tokio::time::Instant::now() + timeout;
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(timeout);
     let mut last_printed = Vec::new();
 
     loop {
@@ -62,13 +63,12 @@ pub async fn run(
             eprintln!("… not encrypted yet: {}", response.plain.join(", "));
             last_printed.clone_from(&response.plain);
         }
-        if tokio::time::Instant::now() > deadline {
+        if let Err(TimedOut) = poller.pause().await {
             eprintln!(
                 "plain connections are still accepted; to continue: kctl cluster encrypt, \
                  if necessary with --force"
             );
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
 };
-use tokio::time::Instant;
+use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::status;
 use crate::cli::MemberArgs;
@@ -117,7 +117,7 @@ async fn wait_for_change(
         return print_result(": the change has started; see kctl cluster members");
     }
 
-    let deadline = Instant::now() + args.timeout;
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
     let mut throttle = WaitThrottle::without_bars(Some(args.timeout));
     loop {
         let view = ctx.client.cluster().await?;
@@ -132,11 +132,10 @@ async fn wait_for_change(
         if throttle.should_print(role, &Code::IN_PROGRESS, no_node) {
             eprintln!("  member {id}: {}", goal.describe_progress(member));
         }
-        if Instant::now() > deadline {
+        if let Err(TimedOut) = poller.pause().await {
             eprintln!("  still in progress; check again: kctl cluster members");
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     print_result(&format!(" {}", goal.describe_result()))

@@ -3,13 +3,12 @@
 //! By default, the agent first removes kctl's plugins, and the command waits for that.
 //! `--keep-plugins` leaves them, `--attest` forgets the node at once, and `--cancel` keeps it.
 
-use std::time::Instant;
-
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::DecommissionRequest;
+use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;
@@ -88,7 +87,7 @@ fn confirm(args: &DecommissionArgs) -> Outcome {
 
 /// Waits until the node is decommissioned, and prints what it waits for.
 async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
-    let start = Instant::now();
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
     let mut throttle = WaitThrottle::without_bars(args.timeout);
     loop {
         let view = match get_node(ctx, &args.node).await {
@@ -118,13 +117,12 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             eprintln!("… {}: {}", args.node, condition.message);
         }
 
-        if args.timeout.is_some_and(|t| start.elapsed() > t) {
+        if let Err(TimedOut) = poller.pause().await {
             eprintln!(
                 "{} is still being decommissioned; check again: kctl node get {}",
                 args.node, args.node
             );
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,12 +1,13 @@
 //! `kctl node hold | unhold | drain`. kctl changes nothing on a held node. A drain also runs the
 //! agent's hook that takes the node out of its load balancer.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{HoldNodesRequest, NodesResponse};
+use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::NodesArgs;
@@ -54,7 +55,7 @@ pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
 
 /// Waits for the agent's report about its drain command, and returns the line to print.
 async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
-    let start = Instant::now();
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(DRAIN_TIMEOUT);
     loop {
         let view = get_node(ctx, node).await?;
         let find_condition = |code: Code| view.conditions.iter().find(|c| c.code == code);
@@ -74,13 +75,12 @@ async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
                 "✔ {node} is held, and taken out of its load balancer\n"
             ));
         }
-        if start.elapsed() > DRAIN_TIMEOUT {
+        if let Err(TimedOut) = poller.pause().await {
             return Ok(format!(
                 "▲ {node} is held; its agent has not yet confirmed that it left the load \
                  balancer: kctl node get {node}\n"
             ));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -10,8 +10,9 @@ use std::time::Duration;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::Poller;
 use kctl_shared::spec::Failure;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::reload::ReloadFailure;
 use crate::Kong;
@@ -118,10 +119,11 @@ impl Kong {
 
     /// Waits until the outage ends, or until the next reload is due anyway.
     async fn wait_for_database(&self) {
-        let deadline = Instant::now() + RELOAD_RETRY_INTERVAL;
-        sleep(POLL_INTERVAL).await;
-        while self.find_outage().await.is_some() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(RELOAD_RETRY_INTERVAL);
+        while poller.pause().await.is_ok() {
+            if self.find_outage().await.is_none() {
+                return;
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::variable;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
+use kctl_shared::runtime::{Poller, TimedOut};
 
 use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 
@@ -22,7 +23,6 @@ const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `env` and `tree` are the prepared configuration and the processes of the node's Kong.
-#[expect(clippy::disallowed_methods, reason = "it reads the clock")]
 pub async fn gather(
     facts: &Facts,
     env: Option<&KongEnv>,
@@ -48,14 +48,13 @@ pub async fn gather(
     }
 
     // The servers of a Kong that has just started may not listen yet.
-    let deadline = tokio::time::Instant::now() + plugin_servers::start_time_left(tree);
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(plugin_servers::start_time_left(tree));
     loop {
         servers.outages =
             plugin_servers::find_outages(env, tree, &facts.prefix, &facts.working_dir).await;
-        if servers.outages.is_empty() || tokio::time::Instant::now() >= deadline {
+        if servers.outages.is_empty() || poller.pause().await == Err(TimedOut) {
             return servers;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

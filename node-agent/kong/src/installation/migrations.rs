@@ -14,8 +14,8 @@ use std::time::Duration;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
-use tokio::time::Instant;
 
 use super::cli::{Cli, CommandOutput};
 use crate::environment::Environment;
@@ -107,12 +107,11 @@ impl Migrations<'_> {
     ///
     /// # Errors
     /// `MIGRATIONS_NOT_OURS`, `MIGRATIONS_UNFINISHED`, `MIGRATIONS_FAILED`, `DATABASE_UNREACHABLE`.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn up(
         &self,
         record_unfinished: impl Fn() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.limit;
+        let poller = Poller::every(POLL_INTERVAL).for_at_most(self.limit);
         let is_planned = |name: &String| self.planned.contains(name);
         // `up` may return while another node still migrates, so repeat until the list shows nothing
         // new.
@@ -145,10 +144,9 @@ impl Migrations<'_> {
             // Kong rejects `up` with this message if another node has run it since `list`.
             let has_run_elsewhere = output.error_message().contains("has pending migrations");
             let has_run = output.succeeded() || has_run_elsewhere;
-            if !has_run || Instant::now() > deadline {
+            if !has_run || poller.pause().await == Err(TimedOut) {
                 return Err(command_failure(&output));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

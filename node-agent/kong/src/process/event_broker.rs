@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kctl_shared::runtime::Poller;
 use procfs::net::UnixState;
 use procfs::process::{FDTarget, Process};
 
@@ -25,9 +26,9 @@ pub async fn wait_until_connected(tree: &ProcessTree) {
         return;
     };
     let settled_at = last_start + SETTLED_AFTER_SECONDS * ticks_per_second();
-    while ticks_now() < settled_at && is_any_client_missing(tree) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    Poller::every(POLL_INTERVAL)
+        .until(|| ticks_now() >= settled_at || !is_any_client_missing(tree))
+        .await;
 }
 
 /// Whether Kong has a broker, and the serving workers have not accepted all of its clients.

@@ -14,11 +14,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kctl_host::guarded;
 use kctl_package::go::{Dump, ServerOptions};
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::{BlockingPoller, TimedOut};
 use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
 use procfs::process::{Process, all_processes};
 use rustix::io::Errno;
@@ -117,22 +118,22 @@ impl Server {
         }
 
         let earlier_exits = self.exits().count;
-        let deadline = Instant::now() + limit;
+        let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(limit);
         self.keep_running()?;
 
         while self.connect().is_err() {
             let exits = self.exits();
             let has_exited = exits.count > earlier_exits;
-            let is_late = Instant::now() > deadline;
-            if has_exited && (is_late || on_exit == OnExit::Fail) {
-                return Err(self.down_failure(&format!("does not start: it {}", exits.last)));
-            } else if is_late {
-                return Err(self.down_failure(&format!(
-                    "does not listen on {} after {limit:?}",
-                    self.socket().display()
-                )));
+            let is_exit_final = has_exited && on_exit == OnExit::Fail;
+            if is_exit_final || poller.pause() == Err(TimedOut) {
+                let problem = if has_exited {
+                    format!("does not start: it {}", exits.last)
+                } else {
+                    let socket = self.socket();
+                    format!("does not listen on {} after {limit:?}", socket.display())
+                };
+                return Err(self.down_failure(&problem));
             }
-            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -254,14 +255,11 @@ impl Server {
     /// Signals the processes that run `program` for this server, and waits for their end.
     pub(super) fn signal_and_wait(&self, program: &Path, signal: Signal) {
         let pids = self.find_processes(program);
-        let deadline = Instant::now() + STOP_TIMEOUT;
+        let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
         for pid in &pids {
             let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
         }
-        while pids.iter().any(|pid| self.is_process_of(*pid, program)) && Instant::now() < deadline
-        {
-            sleep(POLL_INTERVAL);
-        }
+        poller.until(|| !pids.iter().any(|pid| self.is_process_of(*pid, program)));
     }
 
     /// Moves the keeper and the server into the control groups of the process `kong_pid`, so that
@@ -377,14 +375,11 @@ fn describe_difference(found: &Dump, expected: &Dump) -> String {
 pub(super) fn retry_while_executable_busy<T>(
     mut run: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
+    let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
     loop {
         match run() {
-            Err(error)
-                if error.kind() == io::ErrorKind::ExecutableFileBusy
-                    && Instant::now() < deadline =>
-            {
-                sleep(POLL_INTERVAL)
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
+                poller.pause().map_err(|TimedOut| error)?;
             }
             outcome => return outcome,
         }

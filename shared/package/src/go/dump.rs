@@ -9,8 +9,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kctl_shared::runtime::BlockingPoller;
 use kctl_shared::spec::DUMP_FILE;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
@@ -81,14 +82,13 @@ impl Dump {
         user: Option<(u32, u32)>,
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        let deadline = Instant::now() + TIME_LIMIT;
-        let mut child = spawn_when_not_busy(executable, args, user, variables, deadline)?;
+        let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(TIME_LIMIT);
+        let mut child = spawn_when_not_busy(executable, args, user, variables, poller)?;
         let output = read_in_background(child.stdout.take());
         let errors = read_in_background(child.stderr.take());
 
         let mut status = None;
-        while status.is_none() && Instant::now() < deadline {
-            thread::sleep(POLL_INTERVAL);
+        while status.is_none() && poller.pause().is_ok() {
             status = child.try_wait().ok().flatten();
         }
         // This also ends any process that the executable has started.
@@ -155,7 +155,7 @@ fn spawn_when_not_busy(
     args: &[String],
     user: Option<(u32, u32)>,
     variables: &BTreeMap<String, String>,
-    deadline: Instant,
+    poller: BlockingPoller,
 ) -> Result<Child, String> {
     let mut directory = working_dir(executable);
     loop {
@@ -166,9 +166,7 @@ fn spawn_when_not_busy(
         match error.kind() {
             // Another thread's child may hold the file that was just written, until it runs its
             // own program.
-            io::ErrorKind::ExecutableFileBusy if Instant::now() < deadline => {
-                thread::sleep(POLL_INTERVAL)
-            }
+            io::ErrorKind::ExecutableFileBusy if poller.pause().is_ok() => {}
             // Linux reports a missing dynamic loader as if the executable were missing.
             io::ErrorKind::NotFound => {
                 let reason = "cannot run: it needs a C library that this machine lacks; \

@@ -17,8 +17,8 @@ use kctl_kong::logs::load_errors::find_init_failure;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
-use tokio::time::Instant;
 
 use super::{
     POLL_INTERVAL, ROUNDING_TICKS, check_worker_set, check_workers_loaded, is_reload_unfinished,
@@ -141,7 +141,7 @@ impl Kong {
         } else {
             READY_GRACE
         };
-        let deadline = Instant::now() + grace;
+        let poller = Poller::every(POLL_INTERVAL * 2).for_at_most(grace);
         loop {
             // A master has no workers while it loads the plugins.
             let is_starting =
@@ -152,8 +152,8 @@ impl Kong {
             };
             match self.prove_current_state(wanted).await {
                 // Another program may have started or reloaded Kong a moment ago.
-                Err(failure) if is_transient(&failure.code) && Instant::now() < deadline => {
-                    tokio::time::sleep(POLL_INTERVAL * 2).await
+                Err(failure) if is_transient(&failure.code) => {
+                    poller.pause().await.map_err(|TimedOut| failure)?;
                 }
                 verdict => return verdict,
             }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kctl_shared::codes::Code;
+use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
-use tokio::time::Instant;
 
 use super::PreflightRunner;
 use crate::admin_api::AdminApi;
@@ -103,13 +103,12 @@ impl PreflightRunner<'_> {
 }
 
 /// Waits for the first answer of the Kong in `prefix`.
-#[expect(clippy::disallowed_methods, reason = "it reads the clock")]
 async fn wait_for_admin_api(
     api: &AdminApi,
     prefix: &Path,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + timeout;
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(timeout);
     loop {
         match api.root().await {
             Ok(_) => return Ok(()),
@@ -124,12 +123,11 @@ async fn wait_for_admin_api(
                 a plugin may call os.exit";
             return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
         }
-        if Instant::now() > deadline {
+        if let Err(TimedOut) = poller.pause().await {
             let message =
                 format!("the scratch Kong did not answer within {timeout:?} and was stopped");
             return Err(Failure::new(Code::KONG_HANGS, message));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -9,6 +9,7 @@
 mod directory;
 mod isolation;
 mod kong;
+pub mod launcher;
 mod listeners;
 pub mod memory;
 pub mod preflight;

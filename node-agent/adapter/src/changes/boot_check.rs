@@ -9,7 +9,7 @@ use kctl_agent_core::gateway::Preflight;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::environment::Environment;
-use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
+use kctl_kong::scratch::preflight::is_inconclusive;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -86,10 +86,9 @@ impl Kong {
             .await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
-        let bundled_only = PreflightRunner {
-            always_boot: true,
-            ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
-        };
+        let bundled_only = self
+            .preflight_runner(&cli, &environment, &directory, Preflight::Parse)
+            .requiring_boot();
         bundled_only
             .test_conf(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
             .await?;

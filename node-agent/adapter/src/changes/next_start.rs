@@ -64,8 +64,7 @@ impl Kong {
         let whole_list = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_text.as_deref(),
-            always_boot: true,
-            ..whole_list
+            ..whole_list.requiring_boot()
         };
         let failure = match whole_list.test_conf(&edited).await {
             Ok(checked) => {
@@ -92,10 +91,9 @@ impl Kong {
 
         // Test the plugin beside only Kong's own.
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        let plugin_alone = PreflightRunner {
-            always_boot: true,
-            ..self.preflight_runner(&cli, &environment, &directory, mode)
-        };
+        let plugin_alone = self
+            .preflight_runner(&cli, &environment, &directory, mode)
+            .requiring_boot();
         let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);
         let message = format!(
             "another plugin still keeps Kong from starting: {}",

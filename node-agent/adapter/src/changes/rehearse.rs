@@ -144,7 +144,7 @@ impl Kong {
         let directory = self.working_dir();
 
         let rehearser = Rehearser {
-            runner: self.preflight_runner(&cli, &environment, &directory, Preflight::Boot),
+            launcher: self.launcher(&cli, &environment, &directory),
             confinement: Confinement::Sealed,
             log_level: "warn",
         };

@@ -27,6 +27,7 @@ use kctl_kong::entities::config_cache;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::{ProcessTree, start_environment};
+use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::{
     Checked, ExistingConfigs, HiddenFields, PreflightRunner, is_about_configs,
 };
@@ -345,20 +346,25 @@ impl Kong {
         directory: &'a Path,
         mode: Preflight,
     ) -> PreflightRunner<'a> {
-        PreflightRunner {
+        let mode = mode.max(self.config.preflight);
+        PreflightRunner::new(self.launcher(cli, environment, directory), mode.into())
+    }
+
+    /// What starts scratch Kongs on this node, with its limits.
+    pub(crate) fn launcher<'a>(
+        &'a self,
+        cli: &'a Cli,
+        environment: &'a Environment,
+        working_dir: &'a Path,
+    ) -> Launcher<'a> {
+        Launcher {
             cli,
+            dialect: self.dialect(),
             prefix: self.prefix(),
+            working_dir,
             environment,
-            mode: mode.max(self.config.preflight),
-            always_boot: false,
             timeout: self.limits.command,
             required_memory: self.limits.scratch_memory,
-            dialect: self.dialect(),
-            working_dir: directory,
-            declarative_file: None,
-            new_declarative_text: None,
-            save_schemas: None,
-            existing_configs: &[],
         }
     }
 }

@@ -361,10 +361,9 @@ impl Kong {
         let directory = self.working_dir();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
-            always_boot: true,
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
-        let checked = runner.test_conf(&conf.text).await?;
+        let checked = runner.requiring_boot().test_conf(&conf.text).await?;
         // A warning means that a part of the test was skipped, which must not count as a success.
         checked.into_warning().map_or(Ok(()), Err)
     }

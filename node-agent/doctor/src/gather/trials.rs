@@ -14,7 +14,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_agent_core::gateway::Preflight;
 use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport, ReloadMethod};
 use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
@@ -29,7 +28,8 @@ use kctl_kong::installation::resolve;
 use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX, quote};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::Scratch;
-use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner};
+use kctl_kong::scratch::launcher::Launcher;
+use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner, Rigor};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -462,21 +462,16 @@ pub async fn boot_scratch_kong(
     text: &[u8],
 ) -> Result<Checked, Failure> {
     let prefix = scratch_tag(&facts.prefix);
-    let trial = PreflightRunner {
+    let launcher = Launcher {
         cli,
+        dialect: facts.dialect.clone(),
         prefix: &prefix,
+        working_dir: &facts.working_dir,
         environment,
-        mode: Preflight::Boot,
         timeout: location.limit,
         required_memory: preflight::SCRATCH_KONG_MEMORY,
-        dialect: facts.dialect.clone(),
-        working_dir: &facts.working_dir,
-        declarative_file: None,
-        new_declarative_text: None,
-        save_schemas: None,
-        existing_configs: &[],
-        always_boot: false,
     };
+    let trial = PreflightRunner::new(launcher, Rigor::StrictBoot);
     trial.test_conf(text).await
 }
 

@@ -12,8 +12,8 @@ use kctl_host::seal::Seal;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
+use super::launcher::Launcher;
 use super::listeners::Entrance;
-use super::preflight::PreflightRunner;
 use super::settings::Settings;
 use super::{Scratch, isolation, scratch_failure};
 use crate::conf::inheritance::ScratchConfig;
@@ -25,7 +25,7 @@ use crate::logs::kong_messages::load_failure_code;
 
 /// One attempt to run a Kong in a scratch prefix.
 pub(super) struct ScratchKong<'a> {
-    runner: &'a PreflightRunner<'a>,
+    launcher: &'a Launcher<'a>,
     scratch: &'a Scratch,
     entrance: Entrance,
     cli: Cli,
@@ -36,16 +36,16 @@ pub(super) struct ScratchKong<'a> {
 impl<'a> ScratchKong<'a> {
     /// Writes kong.conf. `config` must listen on `entrance`.
     pub fn new(
-        runner: &'a PreflightRunner<'a>,
+        launcher: &'a Launcher<'a>,
         scratch: &'a Scratch,
         config: ScratchConfig,
         entrance: Entrance,
     ) -> Result<Self, Failure> {
         Ok(Self {
-            runner,
+            launcher,
             scratch,
             entrance,
-            cli: runner.cli_without_variables(),
+            cli: launcher.cli_without_variables(),
             conf_path: scratch.write("kong.conf", &config.conf)?,
             environment: config.environment,
         })
@@ -74,7 +74,7 @@ impl<'a> ScratchKong<'a> {
 
     /// Whether nginx's configuration must be rewritten, because Kong's settings are not enough.
     fn needs_isolation(&self, settings: &Settings) -> bool {
-        let dialect = &self.runner.dialect;
+        let dialect = &self.launcher.dialect;
         // An old Kong has no setting that can carry the secret, so the rewrite adds it. That takes
         // `kong prepare`, which the oldest versions lack.
         let has_prepare_command = dialect.reload_method == ReloadMethod::Reload;
@@ -103,7 +103,7 @@ impl<'a> ScratchKong<'a> {
         self.run_command("prepare").await?;
 
         let prefix = self.scratch.prefix();
-        let dialect = &self.runner.dialect;
+        let dialect = &self.launcher.dialect;
         self.scratch
             .rights
             .act(|| Ok(isolation::isolate(&prefix, &self.entrance, dialect)))
@@ -135,7 +135,7 @@ impl<'a> ScratchKong<'a> {
         };
         let output = self
             .cli
-            .run_in(directory, &args, &self.environment, self.runner.timeout)
+            .run_in(directory, &args, &self.environment, self.launcher.timeout)
             .await?;
         if output.succeeded() {
             return Ok(());

@@ -20,19 +20,17 @@ mod existing_configs;
 mod parse;
 
 use std::path::Path;
-use std::time::Duration;
 
 use kctl_agent_core::gateway::Preflight;
 use kctl_agent_core::wanted::WantedPlugins;
-use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
+use super::launcher::Launcher;
 use super::settings::Settings;
 use crate::entities::schemas::SchemaStore;
-use crate::environment::Environment;
-use crate::installation::cli::Cli;
 
 const MIB: u64 = 1 << 20;
 
@@ -84,27 +82,31 @@ pub fn is_about_configs(code: &Code) -> bool {
     matches!(code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID)
 }
 
-/// The inputs of a preflight, apart from the kong.conf to test.
+/// What a list of plugins has to pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rigor {
+    /// The parse check. If that fails or is not enough, as [`Self::LenientBoot`].
+    Parse,
+    /// The boot check. A plugin's `init_worker` may fail, because it may need the real node.
+    LenientBoot,
+    /// The boot check, including every plugin's `init_worker`.
+    StrictBoot,
+}
+
+impl From<Preflight> for Rigor {
+    fn from(mode: Preflight) -> Self {
+        match mode {
+            Preflight::Parse => Self::Parse,
+            Preflight::Boot => Self::StrictBoot,
+        }
+    }
+}
+
+/// What a preflight tests besides a kong.conf, and in which Kong.
 #[derive(Debug)]
 pub struct PreflightRunner<'a> {
-    pub cli: &'a Cli,
-    /// The prefix of the node's Kong. Scratch prefixes are named after it.
-    pub prefix: &'a Path,
-    /// The node's settings that are not in kong.conf, as `KONG_*` variables.
-    pub environment: &'a Environment,
-    /// How strict the test is. [`Preflight::Boot`] requires the boot check, and also that every
-    /// plugin's `init_worker` succeeds in it.
-    pub mode: Preflight,
-    /// Requires the boot check without making the test stricter: the mode [`Preflight::Parse`]
-    /// still tolerates a failing `init_worker`.
-    pub always_boot: bool,
-    /// The time limit for each of Kong's commands, and for its first answer.
-    pub timeout: Duration,
-    /// Bytes that must be free to start a Kong.
-    pub required_memory: u64,
-    pub dialect: Dialect,
-    /// The working directory of the node's Kong, in which relative paths start.
-    pub working_dir: &'a Path,
+    pub launcher: Launcher<'a>,
+    pub rigor: Rigor,
     /// The declarative file of a node without a database.
     pub declarative_file: Option<&'a Path>,
     /// The text that the declarative file gets before the reload, if it changes.
@@ -115,7 +117,28 @@ pub struct PreflightRunner<'a> {
     pub existing_configs: &'a [ExistingConfigs],
 }
 
-impl PreflightRunner<'_> {
+impl<'a> PreflightRunner<'a> {
+    /// Makes a preflight of the plugins alone, without any configuration of them.
+    pub fn new(launcher: Launcher<'a>, rigor: Rigor) -> Self {
+        Self {
+            launcher,
+            rigor,
+            declarative_file: None,
+            new_declarative_text: None,
+            save_schemas: None,
+            existing_configs: &[],
+        }
+    }
+
+    /// Requires the boot check, without becoming stricter about `init_worker`.
+    #[must_use]
+    pub fn requiring_boot(mut self) -> Self {
+        if self.rigor == Rigor::Parse {
+            self.rigor = Rigor::LenientBoot;
+        }
+        self
+    }
+
     /// Tests the kong.conf `edited`. If it fails, also tests the `current` one, so that a change
     /// is not blamed for a node that was broken before.
     ///
@@ -152,13 +175,13 @@ impl PreflightRunner<'_> {
     ) -> Option<Result<Checked, Failure>> {
         // Kong would reject the bundled plugins' entities in the node's file or database.
         if self.declarative_file.is_some()
-            || self.dialect.preflight_support == PreflightSupport::BootOnDatabase
+            || self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase
         {
             return None;
         }
         // A managed plugin may replace a bundled one.
         let kept = wanted.listed.keys().map(ToString::to_string).collect();
-        let settings = Settings::new(self, conf)
+        let settings = Settings::new(&self.launcher, conf)
             .ok()?
             .with_fewer_bundled_plugins(kept)?
             .without_system_authorities();
@@ -173,7 +196,7 @@ impl PreflightRunner<'_> {
         let without_new_releases = Self {
             new_declarative_text: None,
             save_schemas: None,
-            dialect: self.dialect.clone(),
+            launcher: self.launcher.clone(),
             ..*self
         };
         let result = without_new_releases.test_conf(current).await;
@@ -187,21 +210,13 @@ impl PreflightRunner<'_> {
     /// # Errors
     /// Kong's message with a code that names the cause, or a code that [`is_inconclusive`].
     pub async fn test_conf(&self, conf: &[u8]) -> Result<Checked, Failure> {
-        let settings = Settings::new(self, conf)?;
-        if self.dialect.preflight_support == PreflightSupport::BootOnDatabase {
+        let settings = Settings::new(&self.launcher, conf)?;
+        if self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             // This Kong is too old to have `kong config parse`.
             self.boot(&settings).await?;
             return Ok(Checked::BOOTED);
         }
 
         self.run_checks(&settings).await
-    }
-
-    /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
-    pub(super) fn cli_without_variables(&self) -> Cli {
-        Cli {
-            variables: Environment::new(),
-            ..self.cli.clone()
-        }
     }
 }

@@ -31,8 +31,8 @@ use serde_json::Value;
 
 use self::kong::RehearsalKong;
 use self::rounds::Schedule;
+use super::launcher::Launcher;
 use super::memory;
-use super::preflight::PreflightRunner;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confinement {
@@ -89,7 +89,7 @@ pub struct Comparison {
 #[derive(Debug)]
 pub struct Rehearser<'a> {
     /// The Kong to start, with its user, variables and limits.
-    pub runner: PreflightRunner<'a>,
+    pub launcher: Launcher<'a>,
     pub confinement: Confinement,
     pub log_level: &'a str,
 }
@@ -146,7 +146,7 @@ impl Rehearser<'_> {
 
     /// Runs two Kongs at the same time, if there is memory for both.
     async fn run_both<A: Future, B: Future>(&self, first: A, second: B) -> (A::Output, B::Output) {
-        if memory::available() / 2 > self.runner.required_memory {
+        if memory::available() / 2 > self.launcher.required_memory {
             tokio::join!(first, second)
         } else {
             (first.await, second.await)

@@ -18,8 +18,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::isolation;
+use super::launcher::Launcher;
 use super::listeners::{Entrance, Listeners};
-use super::preflight::PreflightRunner;
 use crate::conf::inheritance::{self, Datastore, ScratchConfig};
 use crate::environment::Environment;
 use crate::identity::{Identity, Source};
@@ -86,10 +86,10 @@ pub(super) struct Settings {
 
 impl Settings {
     /// The settings for a preflight of `conf`, the text of a kong.conf.
-    pub fn new(runner: &PreflightRunner<'_>, conf: &[u8]) -> Result<Self, Failure> {
-        let dialect = &runner.dialect;
-        let directory = runner.working_dir;
-        let variables = collect_variables(runner, conf);
+    pub fn new(launcher: &Launcher<'_>, conf: &[u8]) -> Result<Self, Failure> {
+        let dialect = &launcher.dialect;
+        let directory = launcher.working_dir;
+        let variables = collect_variables(launcher, conf);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
@@ -151,7 +151,7 @@ impl Settings {
                 .get("nginx_main_user")
                 .or(node_settings.get("nginx_user"))
                 .cloned(),
-            uses_agents_environment: uses_agents_environment(&runner.cli.identity),
+            uses_agents_environment: uses_agents_environment(&launcher.cli.identity),
             lua_plugins,
             plugins,
             has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
@@ -294,17 +294,22 @@ impl Settings {
 
 /// Collects the variables of the node's Kong. Makes the Lua paths absolute, so that they do not
 /// depend on the directory in which the scratch Kong runs.
-fn collect_variables(runner: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
-    let mut variables = runner.cli.variables.clone();
+fn collect_variables(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
+    let mut variables = launcher.cli.variables.clone();
     // If the agent has started Kong, all of Kong's commands have the plugins' variables already.
     let agent_started_kong = supervised::is_supervised();
     if !agent_started_kong {
-        let mut for_plugins = runner.cli.identity.likely_variables();
+        let mut for_plugins = launcher.cli.identity.likely_variables();
         for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
         variables.extend(for_plugins);
     }
-    variables.extend(runner.environment.clone());
-    resolve::with_absolute_lua_path(&variables, conf, runner.dialect.grammar, runner.working_dir)
+    variables.extend(launcher.environment.clone());
+    resolve::with_absolute_lua_path(
+        &variables,
+        conf,
+        launcher.dialect.grammar,
+        launcher.working_dir,
+    )
 }
 
 /// Whether the agent's variables stand in for those of Kong. `identity` is what the agent knows of

@@ -36,7 +36,7 @@ impl PreflightRunner<'_> {
     pub(super) async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
         let mut attempt = 1;
         loop {
-            let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
+            let scratch = Scratch::for_nginx(self.launcher.prefix, self.launcher.cli)?;
             let result = self.boot_in(&scratch, settings).await;
             scratch.stop().await;
 
@@ -51,21 +51,26 @@ impl PreflightRunner<'_> {
         let listeners = Listeners::on_free_ports()?;
         let secret = Secret::generate();
         let mut config = settings.for_boot(&listeners);
-        if self.dialect.can_inject_directives() {
+        if self.launcher.dialect.can_inject_directives() {
             for server in ["admin", "status", "proxy"] {
                 let (key, value) = secret.setting(server);
                 config.set(&key, value);
             }
         }
         let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
-        let api = AdminApi::new(endpoint, self.timeout).with_secret(secret.clone());
+        let api = AdminApi::new(endpoint, self.launcher.timeout).with_secret(secret.clone());
 
-        let mut kong = ScratchKong::new(self, scratch, config, Entrance::Ports(listeners, secret))?;
+        let mut kong = ScratchKong::new(
+            &self.launcher,
+            scratch,
+            config,
+            Entrance::Ports(listeners, secret),
+        )?;
         kong.prepare(settings).await?;
         let no_seal = None;
         kong.start(no_seal).await?;
 
-        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.timeout).await;
+        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.launcher.timeout).await;
         let logged_errors = kong.read_error_log();
         let init_failure = find_init_failure(&logged_errors);
         if let Err(failure) = first_answer {

@@ -7,16 +7,15 @@
 //!    missing licence, rule 3 applies instead.
 //! 2. The parse check passes, and no boot check is required: the list passes.
 //! 3. Memory or a licence is missing: the parse check decides, and the result says so.
-//! 4. The boot check decides. Only the mode `parse` tolerates a failing `init_worker`.
+//! 4. The boot check decides. A failing `init_worker` counts only with [`Rigor::StrictBoot`].
 //!
 //! To save time, a required boot check may run before or beside the parse check ([`CheckOrder`]).
 
-use kctl_agent_core::gateway::Preflight;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::parse::ParseOutcome;
-use super::{Checked, MIB, PreflightRunner};
+use super::{Checked, MIB, PreflightRunner, Rigor};
 use crate::logs::kong_messages;
 use crate::scratch::memory;
 use crate::scratch::settings::Settings;
@@ -83,7 +82,7 @@ impl PreflightRunner<'_> {
 
         let boot_result = match boot_check {
             BootCheck::Finished(result) => result,
-            BootCheck::NotRunYet if memory::available() <= self.required_memory => {
+            BootCheck::NotRunYet if memory::available() <= self.launcher.required_memory => {
                 return self
                     .decide_without_boot(settings, parsed, self.lack_of_memory())
                     .await;
@@ -103,7 +102,7 @@ impl PreflightRunner<'_> {
 
     fn is_boot_required(&self, settings: &Settings) -> bool {
         // Only a started Kong loads the plugins in the stream subsystem too.
-        self.mode == Preflight::Boot || self.always_boot || settings.has_stream_listener
+        self.rigor != Rigor::Parse || settings.has_stream_listener
     }
 
     fn choose_order(&self, settings: &Settings) -> CheckOrder {
@@ -113,8 +112,8 @@ impl PreflightRunner<'_> {
 
         let available = memory::available();
         let is_parse_required = self.declarative_file.is_some();
-        let has_memory_for_one = available > self.required_memory;
-        let has_memory_for_both = available / 2 > self.required_memory;
+        let has_memory_for_one = available > self.launcher.required_memory;
+        let has_memory_for_both = available / 2 > self.launcher.required_memory;
         if !is_parse_required && has_memory_for_one {
             CheckOrder::BootFirst
         } else if is_parse_required && has_memory_for_both {
@@ -141,14 +140,14 @@ impl PreflightRunner<'_> {
 
     /// Whether the list fails whatever the parse check would say.
     fn is_final(&self, boot_failure: &Failure) -> bool {
-        self.mode == Preflight::Boot && !is_missing_licence(boot_failure)
+        self.rigor == Rigor::StrictBoot && !is_missing_licence(boot_failure)
     }
 
-    /// Users choose the mode `parse` for plugins whose `init_worker` needs the real node. In that
-    /// mode, it is enough that the parse check loaded the plugins and that Kong started.
+    /// Some plugins need the real node in `init_worker`. Unless the test is strict, it is enough
+    /// that the parse check loaded the plugins and that Kong started.
     fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
         boot_failure.code == Code::INIT_WORKER_FAILED
-            && self.mode == Preflight::Parse
+            && self.rigor != Rigor::StrictBoot
             && !matches!(parsed, ParseOutcome::PluginsRejected(_))
     }
 
@@ -156,7 +155,7 @@ impl PreflightRunner<'_> {
         let message = format!(
             "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers \
              of a reload",
-            self.required_memory / MIB
+            self.launcher.required_memory / MIB
         );
         Failure::new(Code::NO_PREFLIGHT, message)
     }

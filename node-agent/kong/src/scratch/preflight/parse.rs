@@ -33,7 +33,7 @@ pub(super) enum ParseOutcome {
 impl PreflightRunner<'_> {
     /// Runs the parse check. An error means that it could not run.
     pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
-        let scratch = Scratch::new(self.prefix, self.cli)?;
+        let scratch = Scratch::new(self.launcher.prefix, self.launcher.cli)?;
         let conf_path = scratch.write("kong.conf", &config.conf)?;
 
         let mut configs_error = None;
@@ -46,7 +46,10 @@ impl PreflightRunner<'_> {
             }
         }
 
-        let empty_text = format!("_format_version: \"{}\"\n", self.dialect.format_version);
+        let empty_text = format!(
+            "_format_version: \"{}\"\n",
+            self.launcher.dialect.format_version
+        );
         let empty_file = scratch.write("empty.yml", empty_text.as_bytes())?;
         let plugins_error = self
             .find_parse_error(&empty_file, &conf_path, &scratch, config)
@@ -70,13 +73,15 @@ impl PreflightRunner<'_> {
         // down the requests of Kong's clients.
         let cli = Cli {
             has_low_priority: true,
-            ..self.cli_without_variables()
+            ..self.launcher.cli_without_variables()
         };
         let file = file.to_string_lossy();
         let conf = conf.to_string_lossy();
         let prefix = scratch.prefix().to_string_lossy().into_owned();
         let args = ["config", "parse", &file, "-c", &conf, "-p", &prefix];
-        let output = cli.run(&args, &config.environment, self.timeout).await?;
+        let output = cli
+            .run(&args, &config.environment, self.launcher.timeout)
+            .await?;
 
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         if output.succeeded() && output.stdout.contains("parse successful") {
@@ -89,7 +94,7 @@ impl PreflightRunner<'_> {
     fn provide_configs_file(&self, scratch: &Scratch) -> Result<Option<PathBuf>, Failure> {
         if self.has_configs_outside_file() {
             let mut document = existing_configs::to_declarative(self.existing_configs);
-            document["_format_version"] = json!(self.dialect.format_version);
+            document["_format_version"] = json!(self.launcher.dialect.format_version);
             return scratch
                 .write("stored.json", document.to_string().as_bytes())
                 .map(Some);

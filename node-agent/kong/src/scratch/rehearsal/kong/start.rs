@@ -31,7 +31,7 @@ const REFUSALS_FILE: &str = "refusals";
 
 impl RehearsalKong {
     pub async fn start(rehearser: &Rehearser<'_>, setup: &Setup) -> Result<Self, StartError> {
-        let scratch = Scratch::for_nginx(rehearser.runner.prefix, rehearser.runner.cli)?;
+        let scratch = Scratch::for_nginx(rehearser.launcher.prefix, rehearser.launcher.cli)?;
         let refusals = scratch.write(REFUSALS_FILE, b"")?;
         let seal = match rehearser.confinement {
             Confinement::Sealed => Some(create_seal(&scratch, &refusals)?),
@@ -73,11 +73,11 @@ struct Launch<'a> {
 
 impl Launch<'_> {
     async fn run(self) -> Result<RehearsalKong, Failure> {
-        let runner = &self.rehearser.runner;
-        let settings = Settings::new(runner, &self.setup.conf)?;
+        let launcher = &self.rehearser.launcher;
+        let settings = Settings::new(launcher, &self.setup.conf)?;
         let config = self.write_files(&settings)?;
         let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
-        let mut kong = ScratchKong::new(runner, &self.scratch, config, Entrance::ProxySocket)?;
+        let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
         let workers = kong.prepare(&settings).await?;
 
         let io_failure = |error| scratch_failure(&error);
@@ -119,7 +119,7 @@ impl Launch<'_> {
     }
 
     fn server_settings(&self) -> Vec<PluginServer> {
-        let version = self.rehearser.runner.dialect.version;
+        let version = self.rehearser.launcher.dialect.version;
         let go_plugins = self.setup.go_plugins.iter();
         go_plugins
             .map(|plugin| plugin.settings(&self.path(WORKERS_DIR), version))

@@ -1,0 +1,37 @@
+//! Says where the Kong is from which *scratch Kongs* are started: temporary ones that run beside
+//! the node's own. A preflight or a rehearsal adds what to test in them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_conf_editor::dialect::Dialect;
+
+use crate::environment::Environment;
+use crate::installation::cli::Cli;
+
+/// A node's Kong, and the limits for its scratch Kongs.
+#[derive(Clone, Debug)]
+pub struct Launcher<'a> {
+    pub cli: &'a Cli,
+    pub dialect: Dialect,
+    /// The prefix of the node's Kong. Scratch prefixes are named after it.
+    pub prefix: &'a Path,
+    /// The working directory of the node's Kong, in which relative paths start.
+    pub working_dir: &'a Path,
+    /// The node's settings that are not in kong.conf, as `KONG_*` variables.
+    pub environment: &'a Environment,
+    /// The time limit for each of Kong's commands, and for its first answer.
+    pub timeout: Duration,
+    /// Bytes that must be free to start a Kong.
+    pub required_memory: u64,
+}
+
+impl Launcher<'_> {
+    /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
+    pub(super) fn cli_without_variables(&self) -> Cli {
+        Cli {
+            variables: Environment::new(),
+            ..self.cli.clone()
+        }
+    }
+}

@@ -4,14 +4,20 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::admin_api::Credentials;
 use kctl_kong::config::KongConfig;
+use kctl_kong::environment::Environment;
 use kctl_kong::identity::{Identity, KongPaths, Source};
+use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::locate;
 use kctl_kong::process::{self, ProcessTree};
+use kctl_kong::scratch::launcher::Launcher;
+use kctl_kong_adapter::{Kong, Limits};
 use kctl_node_agent::config::default_state_dir;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
@@ -21,6 +27,76 @@ use crate::output::prefix_lines;
 
 /// The kong.conf of a temporary Kong, without the plugins.
 const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
+
+/// The user's `KONG_*` settings are meant for another Kong.
+static NO_SETTINGS: Environment = Environment::new();
+
+/// A Kong executable with a kong.conf and a prefix of its own. Dropping it deletes them.
+pub struct TemporaryKong {
+    /// The agent's adapter, to which the work directory looks like a node whose Kong is down.
+    pub adapter: Kong,
+    config: KongConfig,
+    work_dir: TempDir,
+}
+
+impl TemporaryKong {
+    pub fn of_executable(bin: PathBuf) -> io::Result<Self> {
+        Ok(Self::new(bin, create_work_dir()?))
+    }
+
+    /// Uses kctl's imitation of Kong, which is this executable under the name `kong`.
+    pub fn of_stand_in() -> io::Result<Self> {
+        let work_dir = create_work_dir()?;
+        let link = work_dir.path().join("kong");
+        symlink(std::env::current_exe()?, &link)?;
+        Ok(Self::new(link, work_dir))
+    }
+
+    fn new(bin: PathBuf, work_dir: TempDir) -> Self {
+        let config = describe_as_node(bin, work_dir.path());
+        Self {
+            adapter: Kong::without_cleanup(config.clone(), Limits::default()),
+            config,
+            work_dir,
+        }
+    }
+
+    pub fn work_dir(&self) -> &Path {
+        self.work_dir.path()
+    }
+
+    pub fn write_conf(&self, settings: &BTreeMap<String, String>) -> io::Result<()> {
+        fs::write(&self.config.conf, render_conf(settings))
+    }
+
+    /// Kong's command line, with the variables of the user's shell for plugins to read.
+    pub fn cli_with_users_variables(&self) -> Cli {
+        let identity = self.adapter.identity();
+        // On a node, the variables come from Kong's master. Here none runs, so the identity has
+        // none. `likely_variables` gives those of this process, but never root's to another user.
+        let with_variables = Identity {
+            variables: identity.likely_variables(),
+            ..Arc::unwrap_or_clone(identity)
+        };
+        Cli::new(&self.config.bin, Arc::new(with_variables))
+    }
+
+    /// What a rehearsal needs to start this Kong.
+    pub fn launcher<'a>(&'a self, cli: &'a Cli, dialect: Dialect) -> Launcher<'a> {
+        let limits = Limits::default();
+        Launcher {
+            cli,
+            dialect,
+            prefix: &self.config.prefix,
+            // Lua also searches this directory. In the user's, it would find modules that the
+            // release lacks.
+            working_dir: self.work_dir(),
+            environment: &NO_SETTINGS,
+            timeout: limits.command,
+            required_memory: limits.scratch_memory,
+        }
+    }
+}
 
 /// Creates a work directory with a kong.conf.
 pub fn create_work_dir() -> io::Result<TempDir> {
@@ -33,8 +109,7 @@ pub fn create_work_dir() -> io::Result<TempDir> {
     Ok(work_dir)
 }
 
-/// Describes the work directory as a node, for the agent's code.
-pub fn configure(bin: PathBuf, work_dir: &Path) -> KongConfig {
+fn describe_as_node(bin: PathBuf, work_dir: &Path) -> KongConfig {
     KongConfig {
         // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
         // that if Kong normally runs as another user.
@@ -44,7 +119,8 @@ pub fn configure(bin: PathBuf, work_dir: &Path) -> KongConfig {
         prefix: work_dir.join("prefix"),
         nginx_conf: None,
         state_dir: work_dir.join("state"),
-        lua_dir: work_dir.join("unused"),
+        // An agent would keep releases here. It stays empty: commands write their own Lua trees.
+        lua_dir: work_dir.join("releases"),
         preflight: Default::default(),
         apply: Default::default(),
         credentials: Credentials::new(None, None, None),

@@ -5,7 +5,6 @@
 //! An *export* is the directory of plugins that `kctl plugin export` writes for a container image.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
@@ -13,19 +12,18 @@ use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::installation::locate;
 use kctl_kong::logs::kong_messages;
-use kctl_kong_adapter::Kong;
 use kctl_lint::{KongTarget, format_location};
 use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::{Architecture, Failure, PreflightCheck};
-use tempfile::TempDir;
 
 use super::Release;
 use super::image::BaseImage;
 use super::tree::Tree;
 use crate::cli::{ExportPreflight, LintPolicyArgs};
-use crate::commands::plugin::{install, machine_kong, source};
+use crate::commands::plugin::machine_kong::TemporaryKong;
+use crate::commands::plugin::{install, source};
 use crate::fail::Outcome;
 
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
@@ -123,22 +121,19 @@ pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Opti
 /// This machine's Kong executable, with a temporary kong.conf and prefix. So a test does not touch
 /// a Kong that runs here.
 pub struct LocalKong {
-    /// The agent's adapter, which runs Kong's commands.
-    gateway: Kong,
+    kong: TemporaryKong,
     /// Its version and the modules that it ships.
     known: KnownKong,
     /// False for old versions of Kong, which need a database to start.
     can_test: bool,
-    work_dir: TempDir,
 }
 
 impl LocalKong {
     /// `None` if there is no Kong that works, or if it is not the `wanted` version.
     pub async fn find(wanted: Option<KongTarget>) -> Option<Self> {
         let bin = locate::bin().ok()?;
-        let work_dir = machine_kong::create_work_dir().ok()?;
-        let gateway = Kong::new(machine_kong::configure(bin, work_dir.path()));
-        let observation = gateway.observe().await;
+        let kong = TemporaryKong::of_executable(bin).ok()?;
+        let observation = kong.adapter.observe().await;
         let Some(known) = KnownKong::new(&observation.facts.version, observation.shipped) else {
             eprintln!(
                 "▲ the Kong on this machine does not work: {}",
@@ -152,10 +147,9 @@ impl LocalKong {
             return None;
         }
         Some(Self {
-            gateway,
+            kong,
             known,
             can_test,
-            work_dir,
         })
     }
 
@@ -169,17 +163,14 @@ impl LocalKong {
         if !self.can_test {
             return Ok(None);
         }
-        let lua_dir = self.work_dir.path().join("lua");
+        let lua_dir = self.kong.work_dir().join("lua");
         let version = &self.known.version;
         tree.write_files(&lua_dir)?;
         let image = image.for_test();
         let changes = tree.settings(&lua_dir, &image)?;
         let mut settings = image.into_settings();
         settings.extend(changes);
-        fs::write(
-            self.work_dir.path().join("kong.conf"),
-            machine_kong::render_conf(&settings),
-        )?;
+        self.kong.write_conf(&settings)?;
 
         let preflight = if preflight == ExportPreflight::Boot {
             Preflight::Boot
@@ -188,13 +179,14 @@ impl LocalKong {
         };
         // kong.conf lists the plugins already, so the preflight has none to add.
         let check = self
-            .gateway
+            .kong
+            .adapter
             .preflight(&WantedPlugins::default(), preflight, &Default::default())
             .await
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 
         // Without the memory or a licence for a scratch Kong, Kong has only parsed the plugins.
-        for warning in self.gateway.observe().await.warnings {
+        for warning in self.kong.adapter.observe().await.warnings {
             if matches!(warning.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
                 eprintln!("▲ {}", warning.message);
             }

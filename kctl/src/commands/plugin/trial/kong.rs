@@ -1,55 +1,44 @@
-//! Finds the Kong of a trial: this machine's, or else the stand-in.
+//! Finds the Kong for `kctl plugin try`: this machine's, or else the *stand-in*, kctl's own
+//! imitation of Kong.
 
-use std::env;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use kctl_agent_core::gateway::Preflight;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::locate;
-use kctl_kong::scratch::preflight::PreflightRunner;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
-use kctl_kong_adapter::{Kong, Limits};
 use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
-use tempfile::TempDir;
 
-use crate::commands::plugin::machine_kong;
+use crate::commands::plugin::machine_kong::TemporaryKong;
 use crate::fail::Outcome;
 
-/// The user's `KONG_*` settings are meant for another Kong, so a trial takes none of them.
-static NO_SETTINGS: Environment = Environment::new();
+const STAND_IN_WARNING: &str =
+    "▲ no `kong` in PATH: using kctl's stand-in, which has only a part of Kong's API";
 
 pub struct TrialKong {
     pub is_stand_in: bool,
     pub dialect: Dialect,
     cli: Cli,
-    prefix: PathBuf,
-    work_dir: TempDir,
+    kong: TemporaryKong,
 }
 
 impl TrialKong {
-    /// A Kong that is broken or too old is an error. The stand-in would hide that in a test.
+    /// Fails for a Kong that is broken or too old. Using the stand-in then would hide the problem.
     pub async fn find() -> Outcome<Self> {
-        let work_dir = machine_kong::create_work_dir()?;
         let installed = locate::bin().ok();
         let is_stand_in = installed.is_none();
-        let bin = match installed {
-            Some(bin) => std::path::absolute(bin)?,
-            None => link_stand_in(work_dir.path())?,
+        let kong = match installed {
+            Some(bin) => TemporaryKong::of_executable(std::path::absolute(bin)?)?,
+            None => {
+                eprintln!("{STAND_IN_WARNING}");
+                TemporaryKong::of_stand_in()?
+            }
         };
 
-        let config = machine_kong::configure(bin, work_dir.path());
-        let gateway = Kong::without_cleanup(config.clone(), Limits::default());
-        let mut identity = Arc::unwrap_or_clone(gateway.identity());
-        identity.variables = identity.likely_variables();
-        let cli = Cli::new(&config.bin, Arc::new(identity));
-        let dialect = detect_version(&gateway).await.map_err(|failure| {
+        let cli = kong.cli_with_users_variables();
+        let dialect = detect_version(&kong).await.map_err(|failure| {
             let message = format!("{}: {}", cli.bin.display(), failure.message);
             Fault::new(failure.code, message).hint("put a Kong 3.x that works first in PATH")
         })?;
@@ -57,11 +46,11 @@ impl TrialKong {
             is_stand_in,
             dialect,
             cli,
-            prefix: config.prefix,
-            work_dir,
+            kong,
         })
     }
 
+    /// The version for which to resolve and lint the plugin.
     pub fn target(&self) -> KongTarget {
         KongTarget::parse(&self.dialect.version.to_string()).unwrap_or_default()
     }
@@ -72,42 +61,17 @@ impl TrialKong {
     }
 
     pub fn rehearser(&self, confinement: Confinement) -> Rehearser<'_> {
-        let limits = Limits::default();
-        let runner = PreflightRunner {
-            cli: &self.cli,
-            prefix: &self.prefix,
-            environment: &NO_SETTINGS,
-            mode: Preflight::Boot,
-            always_boot: true,
-            timeout: limits.command,
-            required_memory: limits.scratch_memory,
-            dialect: self.dialect.clone(),
-            // Lua also searches this directory. In the author's, it would find modules that the
-            // release lacks.
-            working_dir: self.work_dir.path(),
-            declarative_file: None,
-            new_declarative_text: None,
-            save_schemas: None,
-            existing_configs: &[],
-        };
         Rehearser {
-            runner,
+            launcher: self.kong.launcher(&self.cli, self.dialect.clone()),
             confinement,
+            // The author sees all that the plugin logs.
             log_level: "debug",
         }
     }
 }
 
-/// This executable is the stand-in when it is called `kong`.
-fn link_stand_in(dir: &Path) -> Outcome<PathBuf> {
-    eprintln!("▲ no `kong` in PATH: using kctl's stand-in, which has only a part of Kong's API");
-    let link = dir.join("kong");
-    symlink(env::current_exe()?, &link)?;
-    Ok(link)
-}
-
-async fn detect_version(gateway: &Kong) -> Result<Dialect, Failure> {
-    let dialect = gateway.run_version().await?;
+async fn detect_version(kong: &TemporaryKong) -> Result<Dialect, Failure> {
+    let dialect = kong.adapter.run_version().await?;
     if dialect.is_3_or_later() {
         return Ok(dialect);
     }

@@ -12,9 +12,10 @@
 
 use std::collections::BTreeSet;
 
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 
-use super::{Finding, LUA_READ_ERROR, Repair, Severity};
+use super::{Finding, Repair, Severity};
 
 /// Codes in the order in which Kong itself would hit the problems: executable, disk, configuration
 /// file, environment, database, plugin files, loading them, plugins in use, processes, their
@@ -349,17 +350,17 @@ fn is_linked_by_error_text(cause: &Finding, effect: &Finding) -> bool {
             kong_error_contains(effect, key)
         }
         (Code::LUA_PATH_MISWRITTEN, Code::CONF_REFUSED) => {
-            kong_error_contains(effect, LUA_READ_ERROR)
+            kong_error_contains(effect, phrases::MODULE_UNREADABLE)
         }
         (Code::LUA_PATH_MISWRITTEN, _) if is_load_error => {
-            kong_error_contains(effect, LUA_READ_ERROR)
+            kong_error_contains(effect, phrases::MODULE_UNREADABLE)
         }
         (Code::PLUGIN_SERVER_MISSING, Code::CONF_REFUSED) => {
             kong_error_contains(effect, "pluginserver")
         }
         (Code::PLUGIN_SERVER_MISSING, _) if is_load_error => {
-            kong_error_contains(effect, "external plugin")
-                || kong_error_contains(effect, "plugin info")
+            kong_error_contains(effect, phrases::EXTERNAL_PLUGIN)
+                || kong_error_contains(effect, phrases::PLUGIN_INFO)
         }
         _ => false,
     }

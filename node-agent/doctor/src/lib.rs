@@ -34,9 +34,6 @@ pub use facts::Facts;
 pub use notes::{Note, check_access_log};
 pub use passed::list_passed_checks;
 
-/// Part of Lua's own error for a module that it finds but cannot read, such as a folder.
-const LUA_READ_ERROR: &str = "cannot read";
-
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

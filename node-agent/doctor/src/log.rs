@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use kctl_kong::logs::entry::{self, Entry, Level};
 use kctl_kong::logs::error_log::{self, LoggedError};
+use kctl_kong::phrases;
 
 use super::facts::LogMessages;
 
@@ -44,7 +45,7 @@ fn parse(text: &str) -> LogMessages {
 
         if error_log::starts_workers(entry) {
             messages = LogMessages::default();
-        } else if entry.process_message() == Some("reconfiguring") {
+        } else if entry.process_message() == Some(phrases::RELOAD_BEGINS) {
             // A reload begins, so the errors of the previous attempt are out of date.
             messages.reload_error = None;
             messages.emergency = None;
@@ -74,7 +75,7 @@ fn record_error(messages: &mut LogMessages, error: LoggedError) {
     match error {
         LoggedError::InitFailed(text) => messages.reload_error = Some(text),
         // nginx logs this after retrying a bind. The earlier message names the address.
-        LoggedError::Emergency(text) if text.contains("still could not bind") => {
+        LoggedError::Emergency(text) if text.contains(phrases::GAVE_UP_BINDING) => {
             messages.emergency.get_or_insert(text);
         }
         LoggedError::Emergency(text) => messages.emergency = Some(text),
@@ -82,7 +83,7 @@ fn record_error(messages: &mut LogMessages, error: LoggedError) {
             messages.worker_init.get_or_insert(text);
         }
         // Lua logs this for a module that has failed before, without the cause.
-        LoggedError::Runtime(text) if text.contains("loop or previous error") => {}
+        LoggedError::Runtime(text) if text.contains(phrases::MODULE_FAILED_BEFORE) => {}
         LoggedError::Runtime(text) => messages.runtime = Some(text),
     }
 }

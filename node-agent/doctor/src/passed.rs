@@ -7,6 +7,7 @@
 #![deny(clippy::disallowed_methods)]
 
 use kctl_kong::admin_api::Readiness;
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 
@@ -153,7 +154,7 @@ fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     }
     match &facts.api.readiness {
         Some(Readiness::Ready) => sentences.push("Kong reports that it is ready".into()),
-        Some(Readiness::NotReady(why)) if why.contains("no configuration") => {
+        Some(Readiness::NotReady(why)) if why.contains(phrases::NO_CONFIGURATION) => {
             sentences.push("Kong waits for its first configuration".into());
         }
         _ => {}

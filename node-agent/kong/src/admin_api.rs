@@ -37,6 +37,7 @@ use serde_json::Value;
 use self::secret::Secret;
 use crate::conf::kong_env::KongEnv;
 use crate::entities::ingress;
+use crate::phrases;
 pub use credentials::Credentials;
 pub use database::LastOutage;
 use database::{Database, OutageKind};
@@ -116,7 +117,7 @@ pub enum Readiness {
 impl Readiness {
     /// Whether a Kong without a database has no configuration, or an empty one.
     pub fn lacks_configuration(&self) -> bool {
-        matches!(self, Self::NotReady(reason) if reason.contains("no configuration available"))
+        matches!(self, Self::NotReady(reason) if reason.contains(phrases::NO_CONFIGURATION))
     }
 }
 
@@ -180,7 +181,7 @@ impl AdminApi {
         let (status, body) = self.request(Method::GET, "/status/ready").await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         if let Some(database) = &self.database
-            && answer["message"] == "failed to connect to database"
+            && answer["message"] == phrases::NOT_READY_WITHOUT_DATABASE
         {
             return Err(database.record(OutageKind::Refuses));
         }
@@ -400,7 +401,7 @@ impl AdminApi {
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
-            _ if is_refusal(status) && !error_excerpt(&body).contains("not enabled") => {
+            _ if is_refusal(status) && !error_excerpt(&body).contains(phrases::NOT_ENABLED) => {
                 Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&body)))
             }
             _ => Err(status_failure(&format!("PUT {path}"), status, &body)),

@@ -10,7 +10,7 @@
 //! | [`installation`] | The Kong on the disk, and its commands |
 //! | [`conf`] | Its configuration files, and what it renders from them |
 //! | [`process`] | Its running processes, and what starts them |
-//! | [`logs`] | Its logs and messages |
+//! | [`logs`], [`phrases`] | Its logs and messages, and the words by which kctl recognizes them |
 //! | [`admin_api`] | Its HTTP APIs |
 //! | [`entities`] | Plugin entities outside the Admin API: in files, in caches and on data planes |
 //! | [`slot`] | Where the files of a release are |
@@ -25,6 +25,7 @@ pub mod environment;
 pub mod identity;
 pub mod installation;
 pub mod logs;
+pub mod phrases;
 pub mod process;
 pub mod scratch;
 pub mod servers;

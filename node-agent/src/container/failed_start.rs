@@ -15,6 +15,7 @@ use kctl_kong::installation::cli::Cli;
 use kctl_kong::logs::entry;
 use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 
@@ -23,13 +24,13 @@ use crate::config::Config;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING_PLUGIN_PHRASES: [&str; 2] = [
-    "plugin is in use but not enabled",
-    "not enabled; add it to the 'plugins'",
+    phrases::PLUGIN_IN_USE_NOT_ENABLED,
+    phrases::DECLARED_NOT_ENABLED,
 ];
 /// Kong's words for a plugin that it cannot load.
 const BROKEN_PLUGIN_PHRASES: [&str; 2] = [
-    "error loading plugin schemas",
-    "error loading module 'kong.plugins.",
+    phrases::PLUGINS_DO_NOT_LOAD,
+    phrases::PLUGIN_MODULE_DOES_NOT_LOAD,
 ];
 const HINT: &str = "start a member, and then this container again; or add the plugin to the \
      image and to KONG_PLUGINS, or take it out of Kong's configuration";

@@ -7,6 +7,7 @@ use kctl_agent_core::gateway::Preflight;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::environment::Environment;
+use kctl_kong::phrases;
 use kctl_kong::process::start_environment;
 use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
 use kctl_shared::codes::Code;
@@ -81,7 +82,7 @@ impl Kong {
         // The failure is final, unless another plugin may be its cause. That is possible only if
         // the unchanged kong.conf fails too.
         let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
-            && !failure.message.contains("not enabled");
+            && !failure.message.contains(phrases::NOT_ENABLED);
         if rejects_file
             || is_inconclusive(&failure.code)
             || whole_list.find_existing_failure(&conf.text).await.is_none()

@@ -26,6 +26,7 @@ use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::installation::resolve::{self, WorkerUser};
+use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -175,7 +176,7 @@ fn check_worker_set(
 /// Whether `reason`, Kong's answer to `/status/ready`, may mean that it rejected a reload. A good
 /// reload gives the same answer for a moment.
 fn is_reload_unfinished(reason: &str) -> bool {
-    reason.contains("not yet complete")
+    reason.contains(phrases::BUILD_INCOMPLETE)
 }
 
 fn not_ready(reason: &str) -> Failure {

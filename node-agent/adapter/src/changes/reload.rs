@@ -18,6 +18,7 @@ use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::{Cli, CommandOutput};
 use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::logs::kong_messages;
+use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_kong::servers::Server;
 use kctl_shared::codes::Code;
@@ -213,7 +214,7 @@ impl Kong {
     /// Why `kong reload` sent no signal to the master of `tree`.
     fn explain_reload_failure(&self, output: &CommandOutput, tree: &ProcessTree) -> Failure {
         let kong_message = output.error_message();
-        if !kong_message.contains("nginx not running") {
+        if !kong_message.contains(phrases::NGINX_NOT_RUNNING) {
             let is_database = kong_messages::is_about_database(&kong_message);
             let code = if is_database {
                 Code::DATABASE_UNREACHABLE

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 
 use crate::origin::{Difference, Origin, difference, origin};
@@ -34,7 +35,7 @@ fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
     facts.conf()?;
     let failure = facts.rendered.as_ref()?.as_ref().err()?;
     let is_from_nginx =
-        failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
+        failure.message.contains("[emerg]") || failure.message.contains(phrases::UNKNOWN_DIRECTIVE);
     let code = match failure.code {
         // These are no fault of the file.
         Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS => return None,

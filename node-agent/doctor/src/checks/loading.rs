@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;
@@ -18,7 +19,7 @@ use kctl_shared::spec::Failure;
 use super::misplaced;
 use crate::facts::{LoadFailure, PluginFiles};
 use crate::origin::{Origin, origin};
-use crate::{Facts, Finding, LUA_READ_ERROR, Repair, Severity};
+use crate::{Facts, Finding, Repair, Severity};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = match &facts.load_failures {
@@ -111,7 +112,7 @@ fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
 }
 
 fn is_read_error(failure: &Failure) -> bool {
-    failure.message.contains(LUA_READ_ERROR)
+    failure.message.contains(phrases::MODULE_UNREADABLE)
 }
 
 fn describe_load_failure(LoadFailure { plugin, failure }: &LoadFailure) -> String {
@@ -386,7 +387,7 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
 fn check_declarative_config(facts: &Facts) -> Option<Finding> {
     let failure = facts.declarative_error.as_ref()?;
     if let Some(name) = find_plugin_name(&failure.message)
-        && failure.message.contains("not enabled")
+        && failure.message.contains(phrases::NOT_ENABLED)
     {
         // `check_used_plugins` has reported it then.
         if facts.in_use().is_some_and(|used| used.contains(&name)) {

@@ -12,6 +12,7 @@ use kctl_agent_core::gateway::UncaughtError;
 use kctl_kong::admin_api::Readiness;
 use kctl_kong::logs::kong_messages;
 use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;
@@ -81,7 +82,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
 /// Finds workers that have started with an error.
 fn check_worker_init(facts: &Facts) -> Option<Finding> {
     let logged_error = facts.log.worker_init.as_ref()?;
-    if logged_error.contains("is in use but not enabled") {
+    if logged_error.contains(phrases::IN_USE_NOT_ENABLED) {
         return Some(report_worker_without_plugin(facts, logged_error));
     }
 
@@ -277,7 +278,7 @@ fn check_readiness(facts: &Facts) -> Option<Finding> {
     let Some(Readiness::NotReady(reason)) = &facts.api.readiness else {
         return None;
     };
-    if reason.contains("draining") {
+    if reason.contains(phrases::DRAINING) {
         return Some(
             Finding::warning(
                 Code::DRAINING,
@@ -288,7 +289,7 @@ fn check_readiness(facts: &Facts) -> Option<Finding> {
         );
     }
     // Normal for a node without a database that has no configuration yet.
-    if reason.contains("no configuration available") {
+    if reason.contains(phrases::NO_CONFIGURATION) {
         return None;
     }
     Some(

@@ -4,13 +4,11 @@
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::Comments;
 use kctl_kong::environment::variable;
+use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 
 use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};
-
-/// Parts of the errors that Kong passes on when Postgres rejects its password, user or database.
-const LOGIN_ERRORS: [&str; 3] = ["password", "authentication", "does not exist"];
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
@@ -51,7 +49,9 @@ fn is_login_rejected(facts: &Facts) -> bool {
 }
 
 fn is_login_error(message: &str) -> bool {
-    LOGIN_ERRORS.iter().any(|words| message.contains(words))
+    phrases::LOGIN_ERRORS
+        .iter()
+        .any(|words| message.contains(words))
 }
 
 fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {

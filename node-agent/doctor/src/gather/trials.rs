@@ -27,6 +27,7 @@ use kctl_kong::installation::migrations::DueMigrations;
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX, quote};
 use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::phrases;
 use kctl_kong::scratch::Scratch;
 use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner, Rigor};
@@ -445,7 +446,7 @@ impl Trials<'_> {
             .run_with_conf(facts, &["config", "parse", file], environment)
             .await
             .ok()?;
-        let is_about_file = ["declarative", "not enabled", "parsing"]
+        let is_about_file = ["declarative", phrases::NOT_ENABLED, "parsing"]
             .iter()
             .any(|phrase| output.error_message().contains(phrase));
         (!output.succeeded() && is_about_file)
@@ -565,7 +566,7 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
 
     let lines = text
         .lines()
-        .filter(|line| !line.trim().is_empty() && !line.starts_with("prefix directory"));
+        .filter(|line| !line.trim().is_empty() && !line.starts_with(phrases::CREATING_PREFIX));
     Some(Failure::new(
         code,
         quote(&lines.take(MAX_QUOTED_LINES).collect::<Vec<_>>().join(" ")),
@@ -574,10 +575,13 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
 
 /// The part of `kong migrations list` about migrations that are left to run.
 fn outstanding_migrations(text: &str) -> &str {
-    let at = ["New migrations", "Pending migrations"]
-        .iter()
-        .filter_map(|mark| text.find(mark))
-        .min();
+    let at = [
+        phrases::NEW_MIGRATIONS_HEADING,
+        phrases::PENDING_MIGRATIONS_HEADING,
+    ]
+    .iter()
+    .filter_map(|mark| text.find(mark))
+    .min();
     at.map_or(text, |at| &text[at..])
 }
 

@@ -20,6 +20,7 @@ use kctl_shared::spec::Failure;
 use super::cli::{Cli, CommandOutput};
 use crate::environment::Environment;
 use crate::logs::kong_messages;
+use crate::phrases;
 use crate::scratch::Scratch;
 
 /// Time between two checks of migrations that another node runs.
@@ -142,7 +143,9 @@ impl Migrations<'_> {
             record_unfinished()?;
             let output = self.run("up", &self.environment_for_planned()).await?;
             // Kong rejects `up` with this message if another node has run it since `list`.
-            let has_run_elsewhere = output.error_message().contains("has pending migrations");
+            let has_run_elsewhere = output
+                .error_message()
+                .contains(phrases::HAS_PENDING_MIGRATIONS);
             let has_run = output.succeeded() || has_run_elsewhere;
             if !has_run || poller.pause().await == Err(TimedOut) {
                 return Err(command_failure(&output));
@@ -164,7 +167,7 @@ impl Migrations<'_> {
         self.ensure_kong_is_migrated(&due)?;
         let output = self.run("finish", &self.environment_for_planned()).await?;
         if output.succeeded() {
-            let is_locked = output.stdout.contains("another node");
+            let is_locked = output.stdout.contains(phrases::MIGRATING_ELSEWHERE);
             Ok(!is_locked)
         } else {
             Err(command_failure(&output))
@@ -230,7 +233,7 @@ fn command_failure(output: &CommandOutput) -> Failure {
     let message = output.error_message();
     // Kong reports faulty SQL as an error of its database too.
     let is_unreachable =
-        kong_messages::is_about_database(&message) && !message.contains("failed to run migration");
+        kong_messages::is_about_database(&message) && !message.contains(phrases::MIGRATION_FAILED);
     let code = if is_unreachable {
         Code::DATABASE_UNREACHABLE
     } else {

@@ -13,6 +13,7 @@ use super::entry::{self, Entry, Level};
 use super::kong_messages;
 use super::log_file::LogFile;
 pub use super::log_file::LogMark;
+use crate::phrases;
 use crate::process;
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
@@ -150,7 +151,7 @@ pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
 
 /// Whether nginx announces new workers, as it does after a start or a successful reload.
 pub fn starts_workers(entry: &Entry<'_>) -> bool {
-    entry.process_message() == Some("start worker processes")
+    entry.process_message() == Some(phrases::WORKERS_START)
 }
 
 /// The statuses with which Kong answers for an upstream that failed.
@@ -163,7 +164,7 @@ pub fn blames_upstream(entry: &Entry<'_>) -> bool {
     }
     if let Some(lua) = entry.parse_ngx_log() {
         return matches!(lua.file, "init.lua" | "balancer.lua")
-            && lua.text.starts_with("DNS resolution failed");
+            && lua.text.starts_with(phrases::DNS_FAILED);
     }
     let text = entry::first_line(entry.message);
     CONNECTION_FAILURES
@@ -182,7 +183,7 @@ pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<String> {
     }
     let (_, why) = lua
         .text
-        .strip_prefix("could not rebuild plugins iterator")?
+        .strip_prefix(phrases::STALE_ITERATOR)?
         .split_once(": ")?;
     Some(kong_messages::extract_message(
         why.split(" (stale plugins").next()?,
@@ -221,22 +222,22 @@ pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
     let starts_with = |text: &str| entry.message.starts_with(text);
     let message = || kong_messages::extract_message(entry.message);
     match entry.level {
-        Level::Error if starts_with("init_by_lua error: ") => {
+        Level::Error if starts_with(phrases::INIT_ERROR) => {
             Some(LoggedError::InitFailed(message()))
         }
-        Level::Error if starts_with("init_worker_by_lua error: ") => {
+        Level::Error if starts_with(phrases::INIT_WORKER_ERROR) => {
             Some(LoggedError::WorkerInit(message()))
         }
-        Level::Error if starts_with("lua entry thread aborted: runtime error: ") => {
+        Level::Error if starts_with(phrases::RUNTIME_ERROR) => {
             let is_of_proxy = entry.context.contains(", server: kong,");
             (!is_of_proxy).then(|| LoggedError::Runtime(message()))
         }
-        Level::Crit if kong_init_message(entry)?.starts_with("worker initialization error: ") => {
+        Level::Crit if kong_init_message(entry)?.starts_with(phrases::CAUGHT_INIT_WORKER_ERROR) => {
             Some(LoggedError::WorkerInit(message()))
         }
         Level::Alert => {
-            let rest = kong_init_message(entry)?
-                .strip_prefix("unsafe request processing due to earlier initialization errors")?;
+            let rest =
+                kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
             let reason = rest
                 .strip_prefix("; this node must be restarted (")
                 .unwrap_or(rest);

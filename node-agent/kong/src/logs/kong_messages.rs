@@ -2,6 +2,8 @@
 
 use kctl_shared::codes::Code;
 
+use crate::phrases;
+
 /// Longest message that is passed on, in characters.
 const MAX_CHARS: usize = 1000;
 
@@ -10,9 +12,9 @@ pub const QUOTE_PREFIX: &str = "Kong said: ";
 
 /// Markers right before the actual message; the last one in the text wins.
 const START_MARKERS: [&str; 6] = [
-    "init_by_lua error: ",
-    "init_worker_by_lua error: ",
-    "worker initialization error: ",
+    phrases::INIT_ERROR,
+    phrases::INIT_WORKER_ERROR,
+    phrases::CAUGHT_INIT_WORKER_ERROR,
     "runtime error: ",
     "nginx: [emerg] ",
     // Before 0.9.
@@ -106,7 +108,7 @@ fn is_noise(line: &str) -> bool {
     line.is_empty()
         || line.starts_with("no field package.preload")
         || line.starts_with("no file '")
-        || line.starts_with("prefix directory ")
+        || line.starts_with(phrases::CREATING_PREFIX)
         || is_start_or_stop
         || (starts_with_year && line.contains("[warn]"))
 }
@@ -115,33 +117,27 @@ fn is_noise(line: &str) -> bool {
 /// unknown messages.
 pub fn load_failure_code(message: &str, fallback: Code) -> Code {
     let contains = |part: &str| message.contains(part);
-    if contains("is in use but not enabled")
-        || contains("using a plugin that has not been enabled in the configuration")
-    {
+    if contains(phrases::IN_USE_NOT_ENABLED) || contains(phrases::LEGACY_IN_USE_NOT_ENABLED) {
         Code::IN_USE_NOT_ENABLED
-    } else if contains("PRIORITY field is not") {
+    } else if contains(phrases::BAD_PRIORITY) {
         Code::BAD_PRIORITY
-    } else if contains("VERSION field does not") {
+    } else if contains(phrases::BAD_VERSION) {
         Code::BAD_VERSION
-    } else if contains("plugin is enabled but not installed")
-        || contains("enabled in the configuration but it is not installed on the system")
-    {
+    } else if contains(phrases::NO_HANDLER) || contains(phrases::LEGACY_NO_HANDLER) {
         Code::NO_HANDLER
-    } else if contains("no configuration schema found for plugin")
-        || contains("Cannot find the schema for the following plugin")
-    {
+    } else if contains(phrases::NO_SCHEMA) || contains(phrases::LEGACY_NO_SCHEMA) {
         Code::NO_SCHEMA
     } else if contains("module '") && contains("' not found") {
         Code::MISSING_DEPENDENCY
-    } else if contains("error loading module '") && contains("' from file '") {
+    } else if contains(phrases::MODULE_DOES_NOT_LOAD) && contains("' from file '") {
         Code::PLUGIN_SYNTAX_ERROR
-    } else if contains("schema violation")
-        || contains("error initializing schema")
-        || contains("schema of custom plugin entity")
-        || contains("non-array daos definition")
+    } else if contains(phrases::SCHEMA_VIOLATION)
+        || contains(phrases::BAD_SCHEMA)
+        || contains(phrases::BAD_ENTITY_SCHEMA)
+        || contains(phrases::BAD_DAOS)
     {
         Code::BAD_SCHEMA
-    } else if contains("New migrations available") {
+    } else if contains(phrases::NEEDS_MIGRATIONS) {
         Code::MIGRATIONS_PENDING
     } else if is_about_database(message) {
         Code::DATABASE_UNREACHABLE
@@ -152,9 +148,9 @@ pub fn load_failure_code(message: &str, fallback: Code) -> Code {
 
 /// Whether Kong could not talk to its database, so that no plugin is the cause.
 pub fn is_about_database(message: &str) -> bool {
-    message.contains("[PostgreSQL error]")
-        || message.contains("failed to retrieve PostgreSQL server_version_num")
-        || message.contains("could not connect to database")
+    message.contains(phrases::POSTGRES_ERROR)
+        || message.contains(phrases::POSTGRES_VERSION_UNKNOWN)
+        || message.contains(phrases::DATABASE_UNREACHABLE)
 }
 
 /// Whether Kong Enterprise asks for a licence. A plugin's own error about a licence does not count.
@@ -168,9 +164,9 @@ pub fn is_about_licence(message: &str) -> bool {
         "kong.plugins.",
         "plugin '",
         "plugin \"",
-        "in 'config'",
+        phrases::IN_CONFIG,
     ];
-    message.contains("is an enterprise only plugin")
+    message.contains(phrases::ENTERPRISE_ONLY)
         || (mentions_licence && !plugin_markers.iter().any(|mark| message.contains(mark)))
 }
 
@@ -178,9 +174,9 @@ pub fn is_about_licence(message: &str) -> bool {
 /// like a damaged one.
 pub fn may_lack_rights(message: &str) -> bool {
     [
-        "Permission denied",
-        "failed loading key",
-        "failed loading certificate",
+        phrases::PERMISSION_DENIED,
+        phrases::KEY_UNUSABLE,
+        phrases::CERTIFICATE_UNUSABLE,
     ]
     .iter()
     .any(|part| message.contains(part))

@@ -7,6 +7,7 @@ use kctl_shared::spec::Failure;
 
 use super::error_log::LoggedError;
 use super::kong_messages::{load_failure_code, quote};
+use crate::phrases;
 
 /// The first error of a worker that failed to initialize, or of a master that rejected its
 /// configuration.
@@ -20,7 +21,7 @@ pub fn find_init_failure(errors: &[LoggedError]) -> Option<Failure> {
             Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(message)))
         }
         LoggedError::WorkerInit(message) | LoggedError::Unsafe(message) => {
-            let code = if message.contains("is in use but not enabled") {
+            let code = if message.contains(phrases::IN_USE_NOT_ENABLED) {
                 Code::IN_USE_NOT_ENABLED
             } else {
                 Code::INIT_WORKER_FAILED
@@ -35,7 +36,7 @@ pub fn find_init_failure(errors: &[LoggedError]) -> Option<Failure> {
 pub fn find_runtime_error(errors: &[LoggedError]) -> Option<String> {
     errors.iter().find_map(|error| match error {
         // Later requests log only that loading failed before, without the cause.
-        LoggedError::Runtime(message) if !message.contains("loop or previous error") => {
+        LoggedError::Runtime(message) if !message.contains(phrases::MODULE_FAILED_BEFORE) => {
             Some(message.clone())
         }
         _ => None,

@@ -1,11 +1,13 @@
 //! Finds the plugin that a message of Kong is about.
 #![deny(clippy::disallowed_methods)]
 
+use crate::phrases;
+
 const MAX_NAME_BYTES: usize = 64;
 
 /// Where a plugin's name stands in a message.
 enum Pattern {
-    /// Right before this text.
+    /// The word before this text.
     Before(&'static str),
     /// After this text, up to one of these characters.
     After(&'static str, &'static [char]),
@@ -13,15 +15,15 @@ enum Pattern {
 
 /// The first match wins.
 const PATTERNS: [Pattern; 11] = [
-    Pattern::Before(" plugin is in use but not enabled"),
-    Pattern::After("error loading module 'kong.plugins.", &['.', '\'']),
+    Pattern::Before(phrases::PLUGIN_IN_USE_NOT_ENABLED),
+    Pattern::After(phrases::PLUGIN_MODULE_DOES_NOT_LOAD, &['.', '\'']),
     Pattern::After("on plugin '", &['\'']),
     Pattern::After("for plugin: ", &[' ', ';', ',', '\n']),
     Pattern::After("handler for plugin \"", &['"']),
     Pattern::After("Plugin \"", &['"']),
     Pattern::After("plugin \"", &['"']),
     Pattern::After("plugin '", &['\'']),
-    Pattern::Before(" plugin is enabled but not installed"),
+    Pattern::Before(phrases::NO_HANDLER),
     Pattern::After("/kong/plugins/", &['/']),
     Pattern::After("kong.plugins.", &['.', '\'', ' ']),
 ];
@@ -30,7 +32,7 @@ impl Pattern {
     fn find_name<'a>(&self, message: &'a str) -> Option<&'a str> {
         match *self {
             Self::Before(marker) => {
-                let (head, _) = message.split_once(marker)?;
+                let (head, _) = message.split_once(&format!(" {marker}"))?;
                 head.rsplit([' ', ':', '\n']).next()
             }
             Self::After(marker, terminators) => {

@@ -1,6 +1,7 @@
 //! Decides what fails a trial, and what the author can do next. Pure.
 
 use kctl_kong::logs::kong_messages;
+use kctl_kong::phrases;
 use kctl_kong::scratch::rehearsal::StartError;
 use kctl_rehearsal::plan::{Origin, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
@@ -15,8 +16,6 @@ use super::text::escape;
 
 const FIX_HINT: &str = "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
 const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
-/// In Kong's complaint about the declarative configuration, the plugin's fields follow this.
-const PLUGIN_ENTRY: &str = "in entry 1 of 'plugins':";
 
 /// The uncaught errors among `calls`.
 pub fn find_errors(calls: &[Call], release: &Staged<'_>) -> Vec<Fault> {
@@ -127,7 +126,7 @@ fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
     // The text before Kong's own message is advice for a node.
     let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
     let reason = escape(&release.with_source_paths(reason));
-    if let Some((_, fields)) = reason.split_once(PLUGIN_ENTRY) {
+    if let Some((_, fields)) = reason.split_once(phrases::IN_FIRST_PLUGIN) {
         let fields = fields.trim().trim_start_matches("in 'config': ");
         let message = format!("Kong rejects the configuration of {plugin}: {fields}");
         return Fault::new(Code::CONFIG_REJECTED, message).hint(suggest_fields(release));
@@ -143,7 +142,7 @@ fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
 
 /// Each `require` on the way puts its module before the actual error.
 fn strip_loader_prefixes(mut reason: &str) -> &str {
-    while reason.starts_with("error loading module '")
+    while reason.starts_with(phrases::MODULE_DOES_NOT_LOAD)
         && let Some((_, rest)) = reason.split_once("': ")
     {
         reason = rest;

@@ -15,6 +15,7 @@ use kctl_kong::installation::resolve;
 use kctl_kong::logs::error_log::{ErrorLog, LoggedError};
 use kctl_kong::logs::kong_messages::quote;
 use kctl_kong::logs::load_errors::{find_init_failure, find_runtime_error};
+use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
 use kctl_kong::servers::Server;
 use kctl_shared::codes::Code;
@@ -384,5 +385,5 @@ fn prefer_logged_cause(
 
 /// Whether Kong is not ready for a reason that a reload cannot change and should not wait for.
 fn is_unrelated_to_reload(reason: &str) -> bool {
-    reason.contains("no configuration available") || reason.contains("draining")
+    reason.contains(phrases::NO_CONFIGURATION) || reason.contains(phrases::DRAINING)
 }

@@ -21,6 +21,7 @@ use crate::admin_api::secret::Secret;
 use crate::logs::error_log::LoggedError;
 use crate::logs::kong_messages::quote;
 use crate::logs::load_errors::{find_init_failure, find_runtime_error};
+use crate::phrases;
 use crate::process::ProcessTree;
 use crate::scratch::Scratch;
 use crate::scratch::kong::ScratchKong;
@@ -147,5 +148,5 @@ fn explain_api_failure(failure: Failure, logged_errors: &[LoggedError]) -> Failu
 }
 
 fn is_port_clash(failure: &Failure) -> bool {
-    failure.message.contains("Address already in use")
+    failure.message.contains(phrases::ADDRESS_IN_USE)
 }

@@ -19,6 +19,7 @@ use kctl_shared::spec::{Entity, Failure};
 use serde_json::{Value, json};
 
 use crate::admin_api::AdminApi;
+use crate::phrases;
 
 /// An error quotes Kong on at most this many rejected configurations.
 const MAX_QUOTED: usize = 20;
@@ -206,7 +207,7 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
 /// Fails if Kong's `reason` for rejecting the file of [`to_declarative`] is in a plugin's `config`.
 /// Any other error may come from a placeholder.
 pub(super) fn check_parse_error(configs: &[ExistingConfigs], reason: &str) -> Result<(), Failure> {
-    if !reason.contains("in 'config'") {
+    if !reason.contains(phrases::IN_CONFIG) {
         return Ok(());
     }
     let reason = configs

@@ -17,6 +17,7 @@ use super::{Checked, PreflightRunner, existing_configs};
 use crate::conf::inheritance::ScratchConfig;
 use crate::installation::cli::Cli;
 use crate::logs::kong_messages;
+use crate::phrases;
 use crate::scratch::Scratch;
 use crate::scratch::settings::Settings;
 
@@ -84,7 +85,7 @@ impl PreflightRunner<'_> {
             .await?;
 
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
-        if output.succeeded() && output.stdout.contains("parse successful") {
+        if output.succeeded() && output.stdout.contains(phrases::PARSE_SUCCESSFUL) {
             return Ok(None);
         }
         Ok(Some(output.failure_reason()))

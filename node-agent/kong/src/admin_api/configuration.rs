@@ -57,7 +57,7 @@ impl AdminApi {
         Ok(snapshot)
     }
 
-    /// Adds what `needs` names to a snapshot that was read for other needs.
+    /// Adds the schemas and consumers that `needs` names to a snapshot from an earlier comparison.
     ///
     /// # Errors
     /// As [`Self::root`].

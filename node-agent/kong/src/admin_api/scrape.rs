@@ -95,6 +95,7 @@ struct Labels<'a> {
     route: &'a str,
     code: &'a str,
     source: &'a str,
+    /// The label `le`: the upper bound of a histogram's bucket.
     bound: &'a str,
 }
 
@@ -104,7 +105,8 @@ fn parse_counter(line: &[u8]) -> Option<(&str, Counter, u64)> {
     let name = COUNTERS.into_iter().find(|name| line.starts_with(name))?;
     let (labels, value) = parse_labels(&line[name.len()..])?;
     let counter = match name {
-        // Kong reads its counters one by one, so this fits the other buckets better than `_count`.
+        // The last bucket has all timed responses. So has the metric `_count`, but Kong reads that
+        // later than the buckets, when it may have grown.
         TIME_BUCKET if labels.bound == "+Inf" => Counter::Timed,
         TIME_BUCKET => Counter::Within(parse_count(labels.bound.as_bytes())?),
         TIME_SUM => Counter::TimeSum,
@@ -138,7 +140,8 @@ fn parse_labels(mut rest: &[u8]) -> Option<(Labels<'_>, &[u8])> {
             b"le" => &mut labels.bound,
             _ => continue,
         };
-        *label = str::from_utf8(&after[..after.len() - rest.len() - 1]).unwrap_or_default();
+        let closing_quote = after.len() - rest.len() - 1;
+        *label = str::from_utf8(&after[..closing_quote]).unwrap_or_default();
     }
 }
 

@@ -287,9 +287,11 @@ impl KongEnv {
     }
 
     /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
-    /// a control plane, which serves no clients, and where the agent itself waits for the workers.
+    /// a control plane, which serves no clients, and if the agent has already waited for the
+    /// workers.
     pub fn rebuild_ms(&self) -> u64 {
-        // The sleep of a worker that polls for events shows nothing.
+        // After it loads a declarative file, the agent waits until the workers are idle again. That
+        // proves nothing if they poll for events: an idle one may not have seen the change yet.
         let polls_for_events = self.dialect.version.major_minor() < (3, 0)
             || matches!(self.get("legacy_worker_events"), Some("on" | "true"));
         let is_awaited_by_agent = self.home() == ConfigHome::File && !polls_for_events;

@@ -25,18 +25,30 @@ use crate::environment::variable;
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
 /// configuration.
 pub fn check_directives(
-    conf: &ConfFile,
+    file: &ConfFile,
     prepared: &KongEnv,
     path: &ManagedLuaPath,
     managed_names: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let is_file_newer = conf.modified > prepared.modified;
+    check_plugins(file, prepared, managed_names)?;
+    check_lua_path(file, prepared, path)
+}
+
+fn check_plugins(
+    file: &ConfFile,
+    prepared: &KongEnv,
+    managed_names: &BTreeSet<String>,
+) -> Result<(), Failure> {
     let running = &prepared.dialect.expand_bundled(&prepared.plugins()?) - managed_names;
-    let in_file = &prepared.dialect.expand_bundled(&conf.conf.plugins()?) - managed_names;
+    let in_file = &prepared.dialect.expand_bundled(&file.conf.plugins()?) - managed_names;
     let only_running = Vec::from_iter(&running - &in_file);
     let only_in_file = Vec::from_iter(&in_file - &running);
 
-    if !only_running.is_empty() && is_file_newer {
+    if file.modified > prepared.modified {
+        // A newer file may list more plugins, because the next reload loads them.
+        if only_running.is_empty() {
+            return Ok(());
+        }
         let message = format!(
             "kong.conf was edited after Kong last read it and lacks plugins that run: {}; \
              reload Kong by hand, or list them again",
@@ -45,40 +57,41 @@ pub fn check_directives(
         return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
     }
 
-    // A newer file may list more plugins, because the next reload loads them.
-    let ignores_listed_plugins = !only_in_file.is_empty() && !is_file_newer;
-    let runs_unlisted_plugins = !only_running.is_empty();
-    if runs_unlisted_plugins || ignores_listed_plugins {
-        let (what, list) = if only_running.is_empty() {
-            ("lacks", only_in_file.join(", "))
-        } else {
-            ("has", only_running.join(", "))
-        };
-        let message = format!(
-            "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's \
-             start environment, so editing the file would have no effect; unset it there"
-        );
-        return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
-    }
+    let difference = if !only_running.is_empty() {
+        format!("has {}", only_running.join(", "))
+    } else if !only_in_file.is_empty() {
+        format!("lacks {}", only_in_file.join(", "))
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "the running Kong {difference}, unlike its kong.conf: KONG_PLUGINS is set in Kong's \
+         start environment, so editing the file would have no effect; unset it there"
+    );
+    Err(Failure::new(Code::ENV_OVERRIDES_CONF, message))
+}
 
-    if prepared.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
-        let (code, why) = if is_file_newer {
-            (
-                Code::EFFECTIVE_CONFIG_DIFFERS,
-                "kong.conf was edited after Kong last read it; reload Kong by hand",
-            )
-        } else {
-            (
-                Code::ENV_OVERRIDES_CONF,
-                "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
-            )
-        };
-        return Err(Failure::new(
-            code,
-            format!("the running `lua_package_path` differs from kong.conf: {why}"),
-        ));
+fn check_lua_path(
+    file: &ConfFile,
+    prepared: &KongEnv,
+    path: &ManagedLuaPath,
+) -> Result<(), Failure> {
+    if prepared.conf.users_lua_path(path) == file.conf.users_lua_path(path) {
+        return Ok(());
     }
-    Ok(())
+    let (code, why) = if file.modified > prepared.modified {
+        (
+            Code::EFFECTIVE_CONFIG_DIFFERS,
+            "kong.conf was edited after Kong last read it; reload Kong by hand",
+        )
+    } else {
+        (
+            Code::ENV_OVERRIDES_CONF,
+            "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
+        )
+    };
+    let message = format!("the running `lua_package_path` differs from kong.conf: {why}");
+    Err(Failure::new(code, message))
 }
 
 /// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that

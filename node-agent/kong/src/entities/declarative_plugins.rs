@@ -95,6 +95,7 @@ fn to_entity(entities: &Entities, row: &declarative::Entity) -> Entity {
             .to_owned(),
         scope,
         target,
+        // Only the tags are kept, which show whether the ingress controller made the entity.
         body: serde_json::json!({ "tags": row.fields.get("tags") }).to_string(),
         workspace: String::new(),
     }

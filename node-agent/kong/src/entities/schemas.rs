@@ -62,17 +62,20 @@ impl SchemaStore {
     /// Asks a Kong that has loaded `plugins` for the unknown schemas.
     pub async fn learn(&self, api: &AdminApi, plugins: &WantedPlugins) {
         for (plugin, release) in &plugins.listed {
-            if self.get(&release.digest).is_none()
-                && let Ok(Some(schema)) = api
-                    .get_optional(&format!("/schemas/plugins/{plugin}"))
-                    .await
-                && let Err(error) = self.save(&release.digest, &schema.to_string())
-            {
+            if self.get(&release.digest).is_some() {
+                continue;
+            }
+            let path = format!("/schemas/plugins/{plugin}");
+            let Ok(Some(schema)) = api.get_optional(&path).await else {
+                continue;
+            };
+            if let Err(error) = self.save(&release.digest, &schema.to_string()) {
                 tracing::warn!(%plugin, %error, "cannot keep the schema");
             }
         }
     }
 
+    /// Writes the schema. At the limit, it first deletes the oldest one.
     fn save(&self, release: &Digest, schema: &str) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         let files: Vec<_> = fs::read_dir(&self.directory)?.flatten().collect();

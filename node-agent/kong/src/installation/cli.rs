@@ -58,7 +58,7 @@ pub struct Cli {
     pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub has_low_priority: bool,
-    /// Commands run without a network, and inherit this seal's limit on files.
+    /// If set, commands have no network, and a Kong that they start cannot write the node's files.
     pub seal: Option<Arc<Seal>>,
 }
 

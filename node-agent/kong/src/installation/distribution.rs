@@ -87,6 +87,7 @@ async fn run_query_plugin(
     let mut cli = cli.clone();
     cli.variables
         .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
+    // Any existing file will do, because the plugin ends the command before Kong parses it.
     let command = ["config", "parse", &*schema.to_string_lossy()];
     let output = scratch
         .run(

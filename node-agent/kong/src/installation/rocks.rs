@@ -1,6 +1,8 @@
 //! Separates the rocks that come with Kong from rocks added to its tree later.
 //!
 //! It reads the tree's LuaRocks manifest, and follows the dependencies of the rock `kong`.
+//!
+//! A *rock* is a package of LuaRocks, and a *tree* is a directory in which rocks are installed.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -35,6 +37,7 @@ impl Manifest {
         // `path` has the keys that lead to each string of the Lua table; "" stands for an item of a
         // list.
         let result = visit_strings(text, |path, value| match *path {
+            // Every installed version has one `arch`, so this meets each version once.
             ["repository", name, version, "", "arch"] => {
                 manifest
                     .versions
@@ -53,6 +56,7 @@ impl Manifest {
                     .push(value.into());
             }
             ["modules", module, ""] => {
+                // The items are `ROCK/VERSION`, and the first one is in use.
                 let rock = value.split('/').next().unwrap_or_default();
                 manifest
                     .owners
@@ -75,17 +79,19 @@ impl Manifest {
         Some((name.to_owned(), version.or(versions.first())?.clone()))
     }
 
+    /// The version of the rock, such as `3.9.1-0`, that has this version of Kong.
+    fn find_kong_rock(&self, version: KongVersion) -> Option<&String> {
+        let mut installed = self.versions.get(KONG)?.iter();
+        installed.find(|rock| KongVersion::parse(rock) == Ok(version))
+    }
+
     /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if
     /// this tree lacks that Kong.
     pub fn shipped(&self, dialect: &Dialect) -> Option<KongRocks> {
-        let find_kong_rock = |version| {
-            self.versions
-                .get(KONG)?
-                .iter()
-                .find(|rock| KongVersion::parse(rock) == Ok(version))
-        };
-        let kong =
-            find_kong_rock(dialect.version).or_else(|| find_kong_rock(dialect.version.core()))?;
+        // Kong Enterprise may name its rock after the open-source version that it builds on.
+        let kong = self
+            .find_kong_rock(dialect.version)
+            .or_else(|| self.find_kong_rock(dialect.version.core()))?;
         let bundled_handlers = self.owners.iter().filter(|(module, _)| {
             module.ends_with(".handler")
                 && plugin_of(module).is_some_and(|plugin| dialect.bundles(plugin))

@@ -206,8 +206,11 @@ pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = Entry<
     let entries = entry::entries(text);
     let last = entries.last().and_then(Entry::time);
     entries.into_iter().filter(move |entry| {
-        last.zip(entry.time())
-            .is_some_and(|(last, at)| last.duration_since(at).unsigned_abs() + idle <= RECENT)
+        let (Some(last), Some(written)) = (last, entry.time()) else {
+            return false;
+        };
+        let age = idle + last.duration_since(written).unsigned_abs();
+        age <= RECENT
     })
 }
 

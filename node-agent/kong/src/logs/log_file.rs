@@ -89,6 +89,10 @@ impl LogFile {
 
     /// Whether the log is readable, and nginx's `master` has it open.
     pub fn is_written_by(&self, master: i32) -> bool {
+        // In a container, kctl itself copies Kong's standard streams into this file.
+        if supervised::is_copy(&self.path) {
+            return true;
+        }
         let descriptors = fs::read_dir(format!("/proc/{master}/fd"))
             .into_iter()
             .flatten()
@@ -97,8 +101,8 @@ impl LogFile {
             .filter_map(|descriptor| file_id(&descriptor.path()))
             .collect();
         // Without the right to see the master's files, trust the settings.
-        supervised::is_copy(&self.path)
-            || self.ids().any(|id| open.is_empty() || open.contains(&id))
+        let are_files_hidden = open.is_empty();
+        self.ids().any(|id| are_files_hidden || open.contains(&id))
     }
 
     /// The next whole lines, at most `limit` bytes of each file.

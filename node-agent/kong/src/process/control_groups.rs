@@ -2,6 +2,9 @@
 //!
 //! systemd ends all processes in the group of a unit or a login, including those with a session of
 //! their own.
+//!
+//! A process is in one group of each *hierarchy*. Version 2 has a single hierarchy, and version 1
+//! has one for each controller.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -10,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 use procfs::ProcessCGroup;
 use procfs::process::{MountInfo, Process};
 
-/// The error of a move: the process stays in `group`.
+/// The error of a move: the process stays in `group`, and ends with it.
 #[derive(Debug)]
 pub struct MoveError {
     pub group: String,
@@ -31,12 +34,14 @@ pub fn join(pid: i32, other: i32) -> Result<(), MoveError> {
         else {
             continue;
         };
-        // `ESRCH` means that the process has ended, which is no failure.
-        if target.pathname != group.pathname
-            && let Err(why) = move_into(pid, target)
-            && why.raw_os_error() != Some(libc::ESRCH)
-            && is_used_by_systemd(&group)
-        {
+        if target.pathname == group.pathname {
+            continue;
+        }
+        let Err(why) = move_into(pid, target) else {
+            continue;
+        };
+        let has_ended = why.raw_os_error() == Some(libc::ESRCH);
+        if !has_ended && is_used_by_systemd(&group) {
             outcome = Err(MoveError {
                 group: group.pathname,
                 cause: why,

@@ -4,12 +4,15 @@
 //! prefix. In a reload, new workers often connect to the old broker first, which drops their
 //! events. If Kong gets a configuration then, it reports the new one, but its workers may keep
 //! serving the old one.
+//!
+//! The broker's *clients* are all workers and nginx's privileged agent. They have left the old
+//! broker once the new workers hold one accepted connection for each of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kctl_shared::runtime::Poller;
-use procfs::net::UnixState;
+use procfs::net::{UnixNetEntry, UnixState};
 use procfs::process::{FDTarget, Process};
 
 use super::{ProcessTree, children, ticks_now, ticks_per_second, title};
@@ -36,7 +39,24 @@ fn is_any_client_missing(tree: &ProcessTree) -> bool {
     let Ok(master) = Process::new(tree.master.pid) else {
         return false;
     };
-    // Only a listener and the connections that it has accepted have its path.
+    let sockets = list_broker_sockets(&master);
+    if sockets.is_empty() {
+        return false;
+    }
+
+    let Some(masters_sockets) = list_sockets(tree.master.pid) else {
+        // Nothing can be seen, so wait for the full time.
+        return true;
+    };
+    let has_broker = sockets
+        .iter()
+        .any(|socket| masters_sockets.contains(&socket.inode));
+    has_broker && count_accepted(tree, &sockets) < count_clients(tree, &master)
+}
+
+/// The listeners of the brokers of all Kongs on this machine, and the connections that they have
+/// accepted. A client's end of a connection has no path.
+fn list_broker_sockets(master: &Process) -> Vec<UnixNetEntry> {
     let mut sockets = master.unix().unwrap_or_default();
     sockets.retain(|socket| {
         socket
@@ -44,32 +64,28 @@ fn is_any_client_missing(tree: &ProcessTree) -> bool {
             .as_ref()
             .is_some_and(|path| SOCKETS.iter().any(|name| path.ends_with(name)))
     });
-    if sockets.is_empty() {
-        return false;
-    }
+    sockets
+}
 
-    // The list also has the sockets of other Kongs on this machine.
-    let Some(masters_sockets) = list_sockets(tree.master.pid) else {
-        return true;
-    };
-    if !sockets
-        .iter()
-        .any(|socket| masters_sockets.contains(&socket.inode))
-    {
-        return false;
-    }
+/// How many of the connections among `broker_sockets` belong to a serving worker.
+fn count_accepted(tree: &ProcessTree, broker_sockets: &[UnixNetEntry]) -> usize {
     let workers_sockets: BTreeSet<_> = tree
         .serving()
         .filter_map(|worker| list_sockets(worker.pid))
         .flatten()
         .collect();
-    let accepted = sockets.iter().filter(|socket| {
-        socket.state == UnixState::CONNECTED && workers_sockets.contains(&socket.inode)
-    });
-    let has_privileged_agent = children(&master)
+    broker_sockets
+        .iter()
+        .filter(|socket| socket.state == UnixState::CONNECTED)
+        .filter(|socket| workers_sockets.contains(&socket.inode))
+        .count()
+}
+
+fn count_clients(tree: &ProcessTree, master: &Process) -> usize {
+    let has_privileged_agent = children(master)
         .iter()
         .any(|child| title(child).starts_with(PRIVILEGED_AGENT_TITLE));
-    accepted.count() < tree.serving().count() + usize::from(has_privileged_agent)
+    tree.serving().count() + usize::from(has_privileged_agent)
 }
 
 /// The inodes of a process's sockets; `None` if the agent may not see them.

@@ -9,6 +9,9 @@
 //!
 //! A *scratch Kong* is a second Kong in a temporary prefix, which tests a change before the running
 //! Kong gets it.
+//!
+//! Its *entrance* is the listeners through which kctl reaches it. Those on ports demand a *secret*
+//! header, so that other local users cannot call them.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -2,6 +2,10 @@
 //!
 //! If the node has nginx directives of its own, they are first rewritten so that they touch nothing
 //! of the running Kong (invariant I20 in ARCHITECTURE.md).
+//!
+//! Its *entrance* is how kctl reaches it. For a preflight, these are ports on loopback, which
+//! demand a *secret* header so that other local users cannot call them. For a rehearsal, it is a
+//! Unix socket.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -67,6 +71,7 @@ impl<'a> ScratchKong<'a> {
         Ok(self.cli.identity.worker_rights(workers_user.as_deref()))
     }
 
+    /// Runs `kong start`. A `seal` denies this Kong the network and the node's files.
     pub async fn start(&mut self, seal: Option<Arc<Seal>>) -> Result<(), Failure> {
         self.cli.seal = seal;
         self.run_command("start").await
@@ -85,10 +90,14 @@ impl<'a> ScratchKong<'a> {
     /// Renders an isolated configuration for nginx that listens on the entrance.
     async fn render_with_entrance(&mut self) -> Result<String, Failure> {
         let nginx_conf = self.render_isolated().await?;
-        // A module in the scratch directory completes the seal of a rehearsal.
-        let has_lua_path = matches!(self.entrance, Entrance::Ports(..))
-            || nginx_conf.contains(&*self.scratch.lua_path().to_string_lossy());
-        if has_lua_path && nginx_conf.contains(&self.entrance.address()) {
+        let has_needed_lua_path = match self.entrance {
+            Entrance::Ports(..) => true,
+            // A rehearsal's Kong must load the module in the scratch directory that confines it.
+            Entrance::ProxySocket => {
+                nginx_conf.contains(&*self.scratch.lua_path().to_string_lossy())
+            }
+        };
+        if has_needed_lua_path && nginx_conf.contains(&self.entrance.address()) {
             return Ok(nginx_conf);
         }
 

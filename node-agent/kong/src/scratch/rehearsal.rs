@@ -9,6 +9,9 @@
 //!
 //! Each arrow is a Unix socket in the scratch directory. Each release gets its own Kong, so that no
 //! cache or counter passes from one release to the other.
+//!
+//! A *sealed* Kong has no network, and cannot write outside that directory. A *run* is the record
+//! of what one Kong did with all requests.
 
 mod go_server;
 mod kong;
@@ -19,8 +22,6 @@ mod stub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use futures_util::TryFutureExt as _;
-use futures_util::future::OptionFuture;
 use kctl_rehearsal::compare::{ROUNDS, compare};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Need, Run};
@@ -74,6 +75,7 @@ pub enum StartError {
     Failed(#[from] Failure),
 }
 
+/// One of the two releases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Former,
@@ -97,7 +99,8 @@ pub struct Rehearser<'a> {
 impl Rehearser<'_> {
     /// Starts a Kong, and sends each request once.
     pub async fn run_once(&self, setup: &Setup, requests: &[Request]) -> Result<Run, StartError> {
-        self.run_and_stop(None, setup, &Schedule::new(requests, 1))
+        let rounds = 1;
+        self.run_and_stop(None, setup, &Schedule::new(requests, rounds))
             .await
     }
 
@@ -113,30 +116,34 @@ impl Rehearser<'_> {
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<Comparison, (Side, StartError)> {
         let usual = Schedule::new(&plan.requests, ROUNDS);
-        let of_former = |error| (Side::Former, error);
-        let run_new = || {
-            self.run_and_stop(None, new, &usual)
-                .map_err(|error| (Side::New, error))
-        };
-
         // The former Kong stays for its second run. So if memory is short, it starts last.
-        let run_former = self.run(None, former, &usual).map_err(of_former);
-        let (new_run, former_run) = self.run_both(run_new(), run_former).await;
-        let (former_kong, former_run) = former_run?;
+        let (new_result, former_result) = self
+            .run_both(
+                self.run_and_stop(None, new, &usual),
+                self.run(None, former, &usual),
+            )
+            .await;
+        let (former_kong, former_run) = former_result.map_err(|error| (Side::Former, error))?;
         let mut former_runs = vec![former_run];
-        let mut new_runs = vec![new_run?];
+        let mut new_runs = vec![new_result.map_err(|error| (Side::New, error))?];
         let mut verdict = compare(plan, tasks, &former_runs, &new_runs);
 
-        if verdict.suspects.is_empty() && !verdict.has_failures() {
-            former_kong.stop().await;
-        } else {
+        let seem_to_differ = !verdict.suspects.is_empty() || verdict.has_failures();
+        if seem_to_differ {
             let thorough = usual.repeating(&verdict.suspects);
-            let run_former = self.run_and_stop(Some(former_kong), former, &thorough);
-            let run_new = OptionFuture::from(verdict.has_failures().then(run_new));
-            let (former_run, new_run) = self.run_both(run_former, run_new).await;
-            former_runs.push(former_run.map_err(of_former)?);
-            new_runs.extend(new_run.transpose()?);
+            let rerun_former = self.run_and_stop(Some(former_kong), former, &thorough);
+            let rerun_new = async {
+                if !verdict.has_failures() {
+                    return Ok(None);
+                }
+                self.run_and_stop(None, new, &usual).await.map(Some)
+            };
+            let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
+            former_runs.push(former_result.map_err(|error| (Side::Former, error))?);
+            new_runs.extend(new_result.map_err(|error| (Side::New, error))?);
             verdict = compare(plan, tasks, &former_runs, &new_runs);
+        } else {
+            former_kong.stop().await;
         }
         Ok(Comparison {
             reports: verdict.reports,
@@ -153,7 +160,8 @@ impl Rehearser<'_> {
         }
     }
 
-    /// Sends the requests to a Kong without a past. `used` is an earlier Kong of the same setup.
+    /// Sends the requests to a Kong with empty caches. `used` is an earlier Kong of the same setup,
+    /// which is reloaded if possible, because that is quicker than a start.
     async fn run(
         &self,
         used: Option<RehearsalKong>,
@@ -162,8 +170,11 @@ impl Rehearser<'_> {
     ) -> Result<(RehearsalKong, Run), StartError> {
         // Boxed, because the futures of all callers would grow with it.
         Box::pin(async {
-            let renewed = OptionFuture::from(used.map(RehearsalKong::renew)).await;
-            let mut kong = match renewed.flatten() {
+            let renewed = match used {
+                Some(kong) => kong.renew().await,
+                None => None,
+            };
+            let mut kong = match renewed {
                 Some(kong) => kong,
                 None => RehearsalKong::start(self, setup).await?,
             };

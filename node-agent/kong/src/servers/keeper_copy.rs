@@ -1,7 +1,8 @@
-//! Keeps the `kctl-keeper` in each plugin server's directory equal to the running kctl.
+//! Keeps the `kctl-keeper` in each plugin server's directory, its *home*, equal to the running
+//! kctl.
 //!
-//! The keeper is a copy of kctl's executable. An upgrade of kctl's package does not replace such
-//! copies, so the agent does.
+//! The *keeper* restarts the server when it exits, and is a copy of kctl's executable. An upgrade
+//! of kctl's package does not replace such copies, so the agent does.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -32,11 +33,13 @@ impl Server {
     /// Replaces a keeper of another kctl version, and kills its process. The server goes on, and
     /// the next keeper takes it over. Blocks.
     pub fn renew_keeper(&self) {
+        let is_outdated = self.is_set_up() && !is_own_copy(&self.keeper());
+        if !is_outdated {
+            return;
+        }
         let size = fs::metadata(OWN_PROGRAM).map_or(0, |program| program.len());
-        if !self.is_set_up()
-            || is_own_copy(&self.keeper())
-            || ensure_room(&[&self.home()], size).is_err()
-        {
+        if ensure_room(&[&self.home()], size).is_err() {
+            // The old keeper still works, so it is not worth the last space on the disk.
             return;
         }
         match self.place_keeper() {
@@ -53,9 +56,8 @@ impl Server {
         let mut other_keepers = Self::homes(&self.lua_dir)
             .into_iter()
             .map(|home| home.join(keeper::PROGRAM));
-        if other_keepers
-            .find(|other| is_own_copy(other))
-            .is_some_and(|other| fs::hard_link(other, &link).is_ok())
+        if let Some(current_copy) = other_keepers.find(|other| is_own_copy(other))
+            && fs::hard_link(current_copy, &link).is_ok()
         {
             fs::rename(link, self.keeper())?;
             return sync_directory(&self.home());

@@ -115,7 +115,9 @@ pub fn explain_certificate_error(
             None => error.source(),
         }
     });
-    causes.find(|cause| cause.downcast_ref() == Some(&NOT_PINNED))?;
+    if !causes.any(|cause| cause.downcast_ref() == Some(&NOT_PINNED)) {
+        return None;
+    }
 
     if let Some(unreadable) = files.iter().find_map(|file| read_chain(file).err()) {
         return Some(format!(

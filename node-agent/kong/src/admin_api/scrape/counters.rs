@@ -8,8 +8,8 @@ use crate::logs::error_log::GATEWAY_ERRORS;
 
 /// Most routes that are kept apart. Further ones count under an empty label.
 const MAX_ROUTES: usize = 20_000;
-/// For each of [`TIME_BOUNDS_MS`], the next bound of Kong's histogram. So no answer seems slower
-/// than it was.
+/// kctl counts the responses that are slower than each of [`TIME_BOUNDS_MS`]. Kong's histogram has
+/// other bounds, so each is rounded up to one of those. No response then seems slower than it was.
 const KONG_BOUNDS_MS: [u64; TIME_BOUNDS_MS.len()] =
     [50, 100, 250, 400, 1_000, 2_000, 5_000, 10_000];
 
@@ -26,20 +26,26 @@ pub(super) enum Counter {
     },
     /// The responses that took at most so many milliseconds.
     Within(u64),
+    /// All responses whose time Kong has measured.
     Timed,
+    /// The sum of their times, in milliseconds.
     TimeSum,
 }
 
+/// The counters of one route.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     successes: u64,
     client_errors: u64,
     denials: u64,
     server_errors: u64,
+    /// The 5xx that the upstream sent.
     upstream_errors: u64,
+    /// The 502, 503 and 504 that Kong itself sent.
     gateway_errors: u64,
     timed: u64,
     time_ms: u64,
+    /// How many responses took at most each of [`KONG_BOUNDS_MS`].
     within: [u64; KONG_BOUNDS_MS.len()],
 }
 
@@ -87,31 +93,40 @@ impl ResponseCounters {
 
 impl Totals {
     fn add(&mut self, counter: Counter, value: u64) {
-        let add =
-            |total: &mut u64, times: u32| *total = total.saturating_add(value * u64::from(times));
         match counter {
             Counter::Responses {
                 status,
                 is_from_upstream,
-            } => {
-                let one = RouteCounts::of(1, status, None);
-                add(&mut self.successes, one.successes);
-                add(&mut self.client_errors, one.client_errors);
-                add(&mut self.denials, one.denials);
-                add(&mut self.server_errors, one.server_errors);
-                if is_from_upstream {
-                    add(&mut self.upstream_errors, one.server_errors);
-                } else if GATEWAY_ERRORS.contains(&status) {
-                    add(&mut self.gateway_errors, 1);
-                }
-            }
+            } => self.add_responses(status, is_from_upstream, value),
             Counter::Within(ms) => {
                 if let Ok(index) = KONG_BOUNDS_MS.binary_search(&ms) {
-                    add(&mut self.within[index], 1);
+                    increase(&mut self.within[index], value);
                 }
             }
-            Counter::Timed => add(&mut self.timed, 1),
-            Counter::TimeSum => add(&mut self.time_ms, 1),
+            Counter::Timed => increase(&mut self.timed, value),
+            Counter::TimeSum => increase(&mut self.time_ms, value),
+        }
+    }
+
+    fn add_responses(&mut self, status: u16, is_from_upstream: bool, count: u64) {
+        // Counting a single response shows the classes that its status belongs to.
+        let classes = RouteCounts::of(1, status, None);
+        let is_server_error = classes.server_errors > 0;
+        let is_gateway_error = !is_from_upstream && GATEWAY_ERRORS.contains(&status);
+        for (total, applies) in [
+            (&mut self.successes, classes.successes > 0),
+            (&mut self.client_errors, classes.client_errors > 0),
+            (&mut self.denials, classes.denials > 0),
+            (&mut self.server_errors, is_server_error),
+            (
+                &mut self.upstream_errors,
+                is_server_error && is_from_upstream,
+            ),
+            (&mut self.gateway_errors, is_gateway_error),
+        ] {
+            if applies {
+                increase(total, count);
+            }
         }
     }
 
@@ -121,7 +136,13 @@ impl Totals {
 
     fn since(&self, earlier: &Self) -> RouteCounts {
         let timed = rise(self.timed, earlier.timed);
+        let mut slower = [0; KONG_BOUNDS_MS.len()];
         let mut within = 0;
+        for (bound, count) in slower.iter_mut().enumerate() {
+            // Kong reads its buckets one by one, so one may lag behind the bucket below it.
+            within = rise(self.within[bound], earlier.within[bound]).max(within);
+            *count = timed.saturating_sub(within);
+        }
         RouteCounts {
             successes: rise(self.successes, earlier.successes),
             client_errors: rise(self.client_errors, earlier.client_errors),
@@ -130,15 +151,16 @@ impl Totals {
             upstream_errors: rise(self.upstream_errors, earlier.upstream_errors),
             timed,
             time_ms: self.time_ms.saturating_sub(earlier.time_ms),
-            slower: std::array::from_fn(|index| {
-                within = rise(self.within[index], earlier.within[index]).max(within);
-                timed.saturating_sub(within)
-            }),
+            slower,
         }
     }
 }
 
-/// A counter falls when Kong restarts.
+fn increase(total: &mut u64, amount: u64) {
+    *total = total.saturating_add(amount);
+}
+
+/// How much a counter has grown; 0 if it fell, as it does when Kong restarts.
 fn rise(total: u64, earlier: u64) -> u32 {
     total.saturating_sub(earlier).try_into().unwrap_or(u32::MAX)
 }

@@ -51,6 +51,7 @@ impl Reader<'_> {
 
     fn add_text(&mut self, text: &str, context: &[String], depth: usize) {
         for mut directive in parse(text) {
+            // An included directive is also inside the blocks around its `include`.
             directive.context.splice(..0, context.iter().cloned());
             if directive.name != "include" {
                 self.directives.push(directive);
@@ -63,6 +64,7 @@ impl Reader<'_> {
         }
     }
 
+    /// `None` if the file is unreadable, or if too many were read already.
     fn read(&mut self, path: &Path) -> Option<String> {
         self.files_left = self.files_left.checked_sub(1)?;
         let file = guarded::open(path).ok()?;
@@ -97,22 +99,28 @@ pub fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
 }
 
 fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
-    if let ([b'[', rest @ ..], [byte, name @ ..]) = (mask, name)
+    if let Some(after_star) = mask.strip_prefix(b"*") {
+        return (0..=name.len()).any(|skipped| matches_glob(after_star, &name[skipped..]));
+    }
+    let Some((&byte, rest_of_name)) = name.split_first() else {
+        return mask.is_empty();
+    };
+    match_byte(mask, byte).is_some_and(|rest_of_mask| matches_glob(rest_of_mask, rest_of_name))
+}
+
+/// If the first item of `mask` matches `byte`, returns the mask after that item.
+fn match_byte(mask: &[u8], byte: u8) -> Option<&[u8]> {
+    let (&first, rest) = mask.split_first()?;
+    if first == b'['
         && let Some(end) = memchr::memchr(b']', rest)
     {
         let is_match = match &rest[..end] {
-            [b'!' | b'^', class @ ..] => !is_in_class(class, *byte),
-            class => is_in_class(class, *byte),
+            [b'!' | b'^', class @ ..] => !is_in_class(class, byte),
+            class => is_in_class(class, byte),
         };
-        return is_match && matches_glob(&rest[end + 1..], name);
+        return is_match.then_some(&rest[end + 1..]);
     }
-    match (mask, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches_glob(rest, &name[at..])),
-        ([wanted, mask @ ..], [byte, name @ ..]) => {
-            (wanted == byte || *wanted == b'?') && matches_glob(mask, name)
-        }
-        _ => mask.is_empty() && name.is_empty(),
-    }
+    (first == byte || first == b'?').then_some(rest)
 }
 
 /// Whether a class such as `a-z_` contains `byte`.

@@ -1,4 +1,7 @@
 //! Chooses the most useful of the proxy's access logs, or says why the agent can read none.
+//!
+//! After a change, kctl *watches* Kong's traffic for a short time. It needs the status of each
+//! request, soon, and if possible also the path and host that tell its route.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -13,7 +16,7 @@ use crate::conf::nginx_conf::{Directive, includes};
 use crate::logs::log_file::{self, LogFile};
 use crate::process::ProcessTree;
 
-/// Lines that come later than this may miss a watch.
+/// A line that nginx buffers for longer may arrive after the watch has ended.
 const MAX_FLUSH_MS: u64 = kctl_shared::traffic::WATCH_MS;
 /// The default of nginx, and of Kong.
 const DEFAULT_LOG: &str = "logs/access.log";
@@ -129,29 +132,36 @@ impl ChosenLog {
         }
     }
 
-    /// Greater for a more useful log. A short delay is a smaller loss than a missing field.
-    fn rank(&self) -> impl Ord + use<> {
-        let Fields {
-            path,
-            method,
-            host,
-            request_time,
-            upstream_status,
-            time,
-        } = self.fields;
+    fn usefulness(&self) -> Usefulness {
+        let fields = self.fields;
         let count = |fields: &[bool]| fields.iter().filter(|has| **has).count();
-        (
-            self.format_problem.is_none(),
-            self.format.has_status,
-            self.condition.is_none(),
-            !self.buffering.is_too_slow(),
-            path,
-            self.format.has_original_path(),
-            count(&[host, request_time]),
-            Reverse(self.buffering),
-            count(&[method, upstream_status, time]),
-        )
+        Usefulness {
+            surely_has_status: self.format_problem.is_none(),
+            may_have_status: self.format.has_status,
+            has_every_request: self.condition.is_none(),
+            is_timely: !self.buffering.is_too_slow(),
+            has_path: fields.path,
+            has_original_path: self.format.has_original_path(),
+            major_fields: count(&[fields.host, fields.request_time]),
+            promptness: Reverse(self.buffering),
+            minor_fields: count(&[fields.method, fields.upstream_status, fields.time]),
+        }
     }
+}
+
+/// Greater for a more useful log. Each field outweighs all later ones.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Usefulness {
+    surely_has_status: bool,
+    /// Also true for an unknown format, which is read as `combined`.
+    may_have_status: bool,
+    has_every_request: bool,
+    is_timely: bool,
+    has_path: bool,
+    has_original_path: bool,
+    major_fields: usize,
+    promptness: Reverse<Buffering>,
+    minor_fields: usize,
 }
 
 /// The log that the agent reads for the Kong in `prefix`. If Kong does not run, every file counts
@@ -199,18 +209,26 @@ pub fn choose_readable<'a>(
         servers.others = api_logs.iter().collect();
     }
 
-    let level = &servers.proxy[0];
-    if directives::is_off(level) {
+    // The proxy's first location serves the ordinary requests.
+    let logs = &servers.proxy[0];
+    if directives::is_off(logs) {
         let is_off = |key: &&str| setting(key).is_some_and(|value| value.trim() == "off");
         return Err(NoLog::Off {
             setting: SETTINGS.into_iter().find(is_off),
         });
     }
-    level
-        .iter()
-        .map(|log| examine(log, &servers, &conf, &is_readable))
-        .min_by_key(|log| Reverse(log.as_ref().ok().map(ChosenLog::rank)))
-        .unwrap_or(Err(NoLog::Off { setting: None }))
+    let mut usable = Vec::new();
+    let mut first_problem = None;
+    for log in logs {
+        match examine(log, &servers, &conf, &is_readable) {
+            Ok(log) => usable.push(log),
+            Err(problem) => first_problem = first_problem.or(Some(problem)),
+        }
+    }
+    // Of equally useful logs, the first stays in front.
+    usable.sort_by_key(|log| Reverse(log.usefulness()));
+    let best = usable.into_iter().next();
+    best.ok_or(first_problem.unwrap_or(NoLog::Off { setting: None }))
 }
 
 /// Checks a directive `access_log PATH [FORMAT [OPTION…]]`.
@@ -257,7 +275,7 @@ fn examine(
     let is_bypassed = servers
         .proxy
         .iter()
-        .any(|level| directives::is_off(level) || !level.iter().any(is_same));
+        .any(|logs| directives::is_off(logs) || !logs.iter().any(is_same));
     let siblings = servers.proxy[0].iter().filter(|other| !is_same(other));
     let foreign_logs = servers
         .others

@@ -2,11 +2,17 @@
 //!
 //! A *level* is the block `http`, a `server` in it, or a `location`. A level inherits the logs of
 //! the one around it only if it has no `access_log` of its own. `off` cancels its whole level.
+//!
+//! nginx's configuration comes as a flat list of directives. The *head* of a block is followed by
+//! its *body*, and each directive's `context` names the blocks around it.
 
 use crate::conf::nginx_conf::{self, Directive};
 
 /// The names of the servers for Kong's own APIs.
 pub const API_SERVERS: [&str; 3] = ["kong_admin", "kong_status", "kong_gui"];
+
+/// The name of the proxy's server in Kong's own template.
+const PROXY_SERVER: &str = "kong";
 
 /// The `access_log` directives in effect at one place.
 pub(super) type Level<'a> = Vec<&'a Directive>;
@@ -32,21 +38,30 @@ impl<'a> Servers<'a> {
         };
         let http_logs = inherit(http, &default.iter().collect());
         for (_, server) in blocks(http, "server") {
-            let logs = inherit(server, &http_logs);
-            if is_proxy(server) {
-                servers.add_proxy(server, &logs);
-            } else if !has_name(server, "kong") && !is_off(&logs) {
-                servers.others.extend(logs);
-            }
-            if API_SERVERS.iter().any(|name| has_name(server, name)) {
-                servers.api_ports.extend(list_ports(server));
-            } else if is_proxy(server) || has_name(server, "kong") {
-                servers.proxy_ports.extend(list_ports(server));
-            }
+            servers.add_logs(server, inherit(server, &http_logs));
+            servers.add_ports(server);
         }
         servers
     }
 
+    fn add_logs(&mut self, server: &'a [Directive], logs: Level<'a>) {
+        if is_proxy(server) {
+            self.add_proxy(server, &logs);
+        } else if !may_be_proxy(server) && !is_off(&logs) {
+            self.others.extend(logs);
+        }
+    }
+
+    fn add_ports(&mut self, server: &[Directive]) {
+        if API_SERVERS.iter().any(|name| has_name(server, name)) {
+            self.api_ports.extend(list_ports(server));
+        } else if may_be_proxy(server) {
+            self.proxy_ports.extend(list_ports(server));
+        }
+    }
+
+    /// Adds the logs of `location /`, and then of each location that passes requests to an
+    /// upstream.
     fn add_proxy(&mut self, server: &'a [Directive], logs: &Level<'a>) {
         let root = blocks(server, "location")
             .find(|(head, _)| head.args == ["/"] || head.args == ["^~", "/"]);
@@ -86,7 +101,13 @@ fn is_proxy(server: &[Directive]) -> bool {
     let has_log = server
         .iter()
         .any(|directive| directive.name == "access_log");
-    runs_kong || (has_name(server, "kong") && has_log)
+    runs_kong || (has_name(server, PROXY_SERVER) && has_log)
+}
+
+/// Also true for a server that only has the proxy's name. The rest of it may be in an unreadable
+/// file, so its logs are unknown.
+fn may_be_proxy(server: &[Directive]) -> bool {
+    is_proxy(server) || has_name(server, PROXY_SERVER)
 }
 
 fn has_name(server: &[Directive], name: &str) -> bool {
@@ -98,6 +119,7 @@ fn list_ports(server: &[Directive]) -> impl Iterator<Item = u16> {
         .filter_map(|(_, listen)| listen.first().rsplit(':').next()?.parse().ok())
 }
 
+/// The logs in effect in a block: its own, or else those of the `outer` level.
 fn inherit<'a>(body: &'a [Directive], outer: &Level<'a>) -> Level<'a> {
     let own: Level<'a> = children(body, "access_log").map(|(_, log)| log).collect();
     if own.is_empty() { outer.clone() } else { own }
@@ -105,9 +127,10 @@ fn inherit<'a>(body: &'a [Directive], outer: &Level<'a>) -> Level<'a> {
 
 /// The directives called `name` directly in a block's `body`, each with its index.
 fn children<'a>(body: &'a [Directive], name: &str) -> impl Iterator<Item = (usize, &'a Directive)> {
-    body.iter().enumerate().filter(move |(_, directive)| {
-        directive.name == name && directive.context.len() == body[0].context.len()
-    })
+    let depth = body.first().map_or(0, |first| first.context.len());
+    body.iter()
+        .enumerate()
+        .filter(move |(_, directive)| directive.name == name && directive.context.len() == depth)
 }
 
 /// The head and the body of each block called `name` directly in `body`.

@@ -1,5 +1,8 @@
 //! Runs the server of a plugin in Go for one Kong of a rehearsal. It shares nothing with the
 //! servers of the node's Kong, and is not restarted.
+//!
+//! A *rehearsal* tests a release with requests in a temporary Kong. Its *seal* denies that Kong and
+//! this server the network and the node's files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,22 +72,24 @@ impl GoServer {
         let mut server = Self::spawn(plugin, user, directory, seal)
             .map_err(|error| failure(error.to_string()))?;
 
-        let listen = async {
-            while UnixStream::connect(plugin.socket(directory)).await.is_err() {
-                let has_exited = server.has_exited();
-                // After an exit, this lets its last output arrive.
-                tokio::time::sleep(POLL_INTERVAL).await;
-                if has_exited {
-                    return Err(format!("it exited. {}", server.take_output().trim()));
-                }
-            }
-            Ok(())
-        };
-        tokio::time::timeout(START_TIMEOUT, listen)
+        let socket = plugin.socket(directory);
+        tokio::time::timeout(START_TIMEOUT, server.wait_until_listening(&socket))
             .await
             .unwrap_or_else(|_| Err(format!("it does not listen after {START_TIMEOUT:?}")))
             .map_err(failure)?;
         Ok(server)
+    }
+
+    async fn wait_until_listening(&mut self, socket: &Path) -> Result<(), String> {
+        while UnixStream::connect(socket).await.is_err() {
+            let has_exited = self.has_exited();
+            // After an exit, this lets its last output arrive.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if has_exited {
+                return Err(format!("it exited. {}", self.take_output().trim()));
+            }
+        }
+        Ok(())
     }
 
     fn spawn(
@@ -93,7 +98,9 @@ impl GoServer {
         directory: &Path,
         seal: Option<&Seal>,
     ) -> io::Result<Self> {
-        let options = ServerOptions::read(&plugin.dump.with_file_name(""))?;
+        let release_dir = plugin.dump.with_file_name("");
+        let options = ServerOptions::read(&release_dir)?;
+        // A server opens the data files of its release by relative paths.
         let start_dir = if options.files.is_empty() {
             directory
         } else {
@@ -144,7 +151,7 @@ impl GoServer {
     }
 }
 
-/// Nothing else would find the server after the agent is killed.
+/// Lets the kernel kill the server if the agent is killed. Nothing else would find it then.
 #[expect(unsafe_code, reason = "only the child can ask for this")]
 fn end_with_parent(command: &mut Command) {
     // SAFETY: The closure only makes a system call.

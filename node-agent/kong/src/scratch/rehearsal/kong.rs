@@ -1,5 +1,10 @@
-//! The running Kong of a rehearsal. For each request, it joins what the client, the stub, the
-//! observer and the logs have seen.
+//! The running Kong of a *rehearsal*, which tests a release with requests before the node gets it.
+//! For each request, this file joins what the client and these three have seen:
+//!
+//! - The *observer*, a Lua module inside Kong. Its *trace* lists the calls of plugins.
+//! - The *stub*, a server that stands for every upstream.
+//! - The *seal*, which denies Kong the network and the node's files. A plugin that asks for them
+//!   has a *need*, and its result then says nothing about the real Kong.
 
 mod start;
 
@@ -27,6 +32,7 @@ const TRACE_LIMIT_AFTER_HANG: Duration = Duration::from_millis(500);
 /// Kong logs the loss of a plugin server a moment before that process is gone.
 const SERVER_EXIT_DELAY: Duration = Duration::from_millis(20);
 const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
+/// A file that tells the observer that Kong is reloading, and not starting.
 const RELOAD_MARK: &str = "reloaded";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -41,7 +47,8 @@ pub struct RehearsalKong {
     /// The pid of its only worker; `None` if that has never answered.
     worker: Option<i32>,
     /// No request has hung or crashed.
-    pub is_fit: bool,
+    pub is_responsive: bool,
+    /// The node's plugins that this Kong lacks, because kctl did not start their servers.
     unserved_plugins: BTreeSet<String>,
     scratch: Scratch,
     seal: Option<Arc<Seal>>,
@@ -52,37 +59,43 @@ impl RehearsalKong {
         self.scratch.stop().await;
     }
 
-    /// Gives Kong a new Lua state, a new worker and empty caches, in half the time of a start.
-    /// Returns `None` if that fails or is not enough.
+    /// Reloads Kong, which gives it a new Lua state and empty caches in half the time of a start.
+    /// Returns `None` if the caller has to start another Kong instead.
     pub async fn renew(mut self) -> Option<Self> {
-        if !self.is_fit || !self.servers.is_empty() {
+        // A reload ends no worker that hangs, and leaves plugin servers their state.
+        if !self.is_responsive || !self.servers.is_empty() {
             return None;
         }
         self.scratch.write(RELOAD_MARK, b"").ok()?;
-        let prefix = self.scratch.prefix();
-        signal(ProcessTree::of(&prefix)?.master.pid, Signal::HUP);
+        let master = ProcessTree::of(&self.scratch.prefix())?.master;
+        signal(master.pid, Signal::HUP);
 
-        let old_worker = self.worker?;
-        let handover = async {
-            while ProcessTree::of(&prefix)?
-                .serving()
-                .any(|worker| worker.pid == old_worker)
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            self.observer
-                .control(&Instructions::default(), WORKER_START_LIMIT)
-                .await
-                .ok()
+        let handover = self.wait_for_successor(self.worker?);
+        let Ok(Some(new_worker)) = tokio::time::timeout(WORKER_START_LIMIT, handover).await else {
+            return None;
         };
-        let trace = tokio::time::timeout(WORKER_START_LIMIT, handover)
-            .await
-            .ok()??;
-        self.worker = Some(trace.worker);
-        (trace.worker != old_worker).then_some(self)
+        self.worker = Some(new_worker);
+        Some(self)
     }
 
-    /// Updates what `run` knows about the time outside of requests.
+    /// Returns the pid of the worker that answers in place of `old_worker`.
+    async fn wait_for_successor(&self, old_worker: i32) -> Option<i32> {
+        let prefix = self.scratch.prefix();
+        while ProcessTree::of(&prefix)?
+            .serving()
+            .any(|worker| worker.pid == old_worker)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let trace = self
+            .observer
+            .control(&Instructions::default(), WORKER_START_LIMIT)
+            .await
+            .ok()?;
+        (trace.worker != old_worker).then_some(trace.worker)
+    }
+
+    /// Records Kong's plugins in `run`, and their calls outside of requests, such as `init_worker`.
     pub async fn record_background(&self, run: &mut Run) {
         run.unserved_plugins.clone_from(&self.unserved_plugins);
         let instructions = Instructions::for_background();
@@ -97,21 +110,18 @@ impl RehearsalKong {
         let refusals_before = self.count_refusals();
         let (mut answer, trace) = self.send_and_trace(request, skip).await;
 
-        let mut log = self.take_log();
-        if !self.servers.is_empty() && log.contains("[error]") {
-            tokio::time::sleep(SERVER_EXIT_DELAY).await;
-            log += &self.take_log();
-        }
+        let log = self.take_log_of_request().await;
         if self.servers.iter_mut().any(GoServer::has_exited) {
             answer = Answer::Crashed;
         }
-        self.is_fit = !matches!(answer, Answer::TimedOut | Answer::Crashed);
+        self.is_responsive = !matches!(answer, Answer::TimedOut | Answer::Crashed);
 
-        // Add the needs that the observer could not see.
+        // Add the needs that the observer could not see: those for files, and one for the network
+        // that the seal refused before the worker hung or crashed.
         let plugin = request.plugin.to_string();
-        let was_refused_unseen = trace.is_none() && self.count_refusals() > refusals_before;
+        let lost_trace_of_refusal = trace.is_none() && self.count_refusals() > refusals_before;
         let mut trace = trace.unwrap_or_default();
-        if was_refused_unseen {
+        if lost_trace_of_refusal {
             trace.calls.push(Call {
                 plugin,
                 need: Some(Need::Network),
@@ -138,7 +148,8 @@ impl RehearsalKong {
         }
     }
 
-    /// There is no trace if the worker hangs or has crashed.
+    /// Instructs the observer, sends the request, and fetches its trace. There is none if the
+    /// worker hangs, or if it has crashed, which shows in another pid.
     async fn send_and_trace(
         &self,
         request: &Request,
@@ -161,6 +172,17 @@ impl RehearsalKong {
         }
     }
 
+    /// After an error, this first gives a plugin server that is crashing the time to end.
+    async fn take_log_of_request(&mut self) -> String {
+        let mut log = self.take_log();
+        if !self.servers.is_empty() && log.contains("[error]") {
+            tokio::time::sleep(SERVER_EXIT_DELAY).await;
+            log += &self.take_log();
+        }
+        log
+    }
+
+    /// How often the seal has denied the network so far.
     fn count_refusals(&self) -> u64 {
         self.seal.as_deref().map_or(0, Seal::count_refusals)
     }
@@ -179,21 +201,33 @@ impl RehearsalKong {
     }
 }
 
-/// Landlock does not tell what it refuses, so this looks for the system's message in a log or body.
-fn find_denied_files(log: &str, plugin: &str) -> Vec<Call> {
-    let log = log.to_lowercase();
-    let denials = log.lines().filter(|line| {
-        // Paths tell these from IP sockets, which the seal counts.
-        let (action, _) = line.split_once(": permission denied").unwrap_or_default();
-        let is_path = |word: &str| word.starts_with('/') && !word.contains(".lua:");
-        action.split(' ').any(is_path) || action.contains("unix:/")
-    });
-    let to_call = |line: &str| Call {
-        plugin: plugin.to_owned(),
-        need: Some(Need::Files),
-        // A request depends on its peers. Like a timer, a write may be of no consequence.
-        is_timer: !line.contains("unix") || line.contains("context: ngx.timer"),
-        ..Call::default()
+/// Finds the needs for files in a log or a body. The kernel does not report which files it denies,
+/// so the only evidence is a message that quotes its error.
+fn find_denied_files(text: &str, plugin: &str) -> Vec<Call> {
+    let text = text.to_lowercase();
+    let denials = text.lines().filter(|line| reports_denied_path(line));
+    denials
+        .map(|line| Call {
+            plugin: plugin.to_owned(),
+            need: Some(Need::Files),
+            // The need of a timer excuses only a failed request, and not every difference.
+            is_timer: !is_awaited_by_request(line),
+            ..Call::default()
+        })
+        .collect()
+}
+
+/// Whether the line is like `open /var/x: permission denied`. A denied IP socket has no path.
+fn reports_denied_path(line: &str) -> bool {
+    let Some((action, _)) = line.split_once(": permission denied") else {
+        return false;
     };
-    denials.map(to_call).collect()
+    // `/x/handler.lua:7` is only the position of the error.
+    let is_path = |word: &str| word.starts_with('/') && !word.contains(".lua:");
+    action.split(' ').any(is_path) || action.contains("unix:/")
+}
+
+/// A request needs the answer of a peer on a Unix socket. It rarely depends on writing a file.
+fn is_awaited_by_request(denial: &str) -> bool {
+    denial.contains("unix") && !denial.contains("context: ngx.timer")
 }

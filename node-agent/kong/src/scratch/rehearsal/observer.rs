@@ -1,4 +1,8 @@
-//! Talks to the Kong of a rehearsal: as a client of its proxy, and to `observer.lua` inside it.
+//! Talks to the temporary Kong of a rehearsal: as a client of its proxy, and to the *observer*.
+//!
+//! The observer, `observer.lua`, runs inside that Kong and records every call of a plugin. It
+//! answers *control requests*, which carry a special header. Each of them brings the
+//! [`Instructions`] for the next ordinary request, and returns the [`Trace`] of the last one.
 
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
@@ -21,11 +25,13 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 /// The table `SETUP` of `observer.lua`.
 pub struct ObserverSetup<'a> {
-    /// The descriptor of the seal's limit on files.
+    /// The Landlock rules with which Kong gives up its access to the node's files.
     pub ruleset: Option<RawFd>,
     /// A file that exists once the agent reloads this Kong.
     pub reload_mark: &'a Path,
+    /// A file that grows whenever Kong is denied the network.
     pub refusals: &'a Path,
+    /// The socket that stands for every upstream.
     pub upstream: &'a Path,
     /// A directory in which Kong's workers may write.
     pub temporary: &'a Path,
@@ -79,7 +85,7 @@ impl Instructions {
     }
 }
 
-/// The observer's record of the last request, or of the background.
+/// The observer's record of the last request, or of the calls outside of requests.
 #[derive(Default, Deserialize)]
 pub struct Trace {
     /// The worker's pid.
@@ -145,7 +151,8 @@ impl Observer {
         let mut response = outgoing.body(request.body.clone()).send().await?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
-            body.extend_from_slice(&chunk[..chunk.len().min(MAX_BODY_BYTES - body.len())]);
+            let room = MAX_BODY_BYTES - body.len();
+            body.extend_from_slice(&chunk[..chunk.len().min(room)]);
         }
         Ok(Answer::Response {
             status: response.status().as_u16(),

@@ -1,4 +1,12 @@
-//! Decides which requests a run sends, in which order, and when it gives up.
+//! Decides in which order a rehearsal sends its requests to one Kong, and when it gives up.
+//!
+//! 1. The *rounds*, each of which sends every request once.
+//! 2. The *bypasses*. If another plugin than the tested one has answered a request, as `key-auth`
+//!    does without a key, the request is sent again with that plugin turned off.
+//! 3. The *repeats* of requests that the two releases seem to treat differently. They show whether
+//!    the former release answers by chance.
+//!
+//! A hang, a crash or the time limit ends the run early. So what can stop an upgrade comes first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,17 +19,19 @@ use super::kong::RehearsalKong;
 
 /// A run begins no request after this time.
 const RUN_LIMIT: Duration = Duration::from_secs(15);
-/// Further requests that show whether the former release decides by chance.
 const MAX_REPEATS: usize = 100;
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 /// How many other plugins a request may skip to reach the tested one and the upstream.
 const MAX_SKIPPED: usize = 4;
 
-/// Requests are named by their position.
+/// Kong hangs or has crashed, or the time is up.
+struct EndedEarly;
+
+/// What to send to one Kong.
 pub struct Schedule<'a> {
     requests: &'a [Request],
     rounds: usize,
-    /// These follow the rounds.
+    /// Positions in `requests`.
     repeats: Vec<usize>,
 }
 
@@ -34,6 +44,7 @@ impl<'a> Schedule<'a> {
         }
     }
 
+    /// The same schedule, with repeats of the requests at these positions.
     pub fn repeating(&self, suspects: &BTreeSet<usize>) -> Self {
         Self {
             repeats: suspects.iter().copied().cycle().take(MAX_REPEATS).collect(),
@@ -51,23 +62,21 @@ impl<'a> Schedule<'a> {
             kong,
             deadline: Instant::now() + RUN_LIMIT,
         };
-        if self.send_rounds(&mut sender, &mut run).await.is_some() {
+        if self.send_rounds(&mut sender, &mut run).await.is_ok() {
             sender.deadline = Instant::now() + REPEATS_LIMIT;
-            self.send_repeats(&mut sender, &mut run).await;
+            // The run keeps the repeats that fit into the time.
+            let _ended_early = self.send_repeats(&mut sender, &mut run).await;
         }
-        if kong.is_fit {
+        if kong.is_responsive {
             // Timers may have run meanwhile.
             kong.record_background(&mut run).await;
         }
         run
     }
 
-    /// Returns `None` if the run ends early. So the requests that can only warn come last: those
-    /// of consumers, and bypasses.
-    async fn send_rounds(&self, sender: &mut Sender<'_>, run: &mut Run) -> Option<()> {
-        let mut order = Vec::from_iter(0..self.requests.len()).repeat(self.rounds);
-        order.sort_by_key(|index| self.requests[*index].consumer_id().is_some());
-        for index in order {
+    /// Sends the rounds, and then their bypasses.
+    async fn send_rounds(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
+        for index in self.order_rounds() {
             let exchange = sender.send(&self.requests[index], &BTreeSet::new()).await?;
             run.exchanges.entry(index).or_default().push(exchange);
         }
@@ -77,21 +86,33 @@ impl<'a> Schedule<'a> {
                 sender.add_bypass(&self.requests[*index], exchange).await?;
             }
         }
-        Some(())
+        Ok(())
     }
 
-    async fn send_repeats(&self, sender: &mut Sender<'_>, run: &mut Run) -> Option<()> {
+    /// The positions of the requests of all rounds. Those that act as a consumer come last, because
+    /// their differences only warn.
+    fn order_rounds(&self) -> Vec<usize> {
+        let (anonymous, of_consumers): (Vec<usize>, Vec<usize>) = (0..self.requests.len())
+            .partition(|index| self.requests[*index].consumer_id().is_none());
+        [
+            anonymous.repeat(self.rounds),
+            of_consumers.repeat(self.rounds),
+        ]
+        .concat()
+    }
+
+    async fn send_repeats(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
         for index in &self.repeats {
             let request = &self.requests[*index];
             let mut exchange = sender.send(request, &BTreeSet::new()).await?;
             sender.add_bypass(request, &mut exchange).await?;
             run.exchanges.entry(*index).or_default().push(exchange);
         }
-        Some(())
+        Ok(())
     }
 }
 
-/// Sends requests until a hang, a crash or the deadline. After that, its methods return `None`.
+/// Sends requests until a hang, a crash or the deadline.
 struct Sender<'a> {
     kong: &'a mut RehearsalKong,
     deadline: Instant,
@@ -99,25 +120,37 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    async fn send(&mut self, request: &Request, skip: &BTreeSet<String>) -> Option<Exchange> {
-        if !self.kong.is_fit || Instant::now() > self.deadline {
-            return None;
+    async fn send(
+        &mut self,
+        request: &Request,
+        skip: &BTreeSet<String>,
+    ) -> Result<Exchange, EndedEarly> {
+        if !self.kong.is_responsive || Instant::now() > self.deadline {
+            return Err(EndedEarly);
         }
-        Some(self.kong.send(request, skip).await)
+        Ok(self.kong.send(request, skip).await)
     }
 
     /// As long as another plugin answers the request, sends it again without that plugin.
-    async fn add_bypass(&mut self, request: &Request, exchange: &mut Exchange) -> Option<()> {
+    async fn add_bypass(
+        &mut self,
+        request: &Request,
+        exchange: &mut Exchange,
+    ) -> Result<(), EndedEarly> {
         let mut skipped = BTreeSet::new();
-        let mut last = None;
-        while let Some(plugin) = last.as_ref().unwrap_or(&*exchange).answered_by()
-            && plugin != request.plugin.as_str()
-            && skipped.len() < MAX_SKIPPED
-            && skipped.insert(plugin.to_owned())
-        {
-            last = Some(self.send(request, &skipped).await?);
+        let mut last_retry: Option<Exchange> = None;
+        while skipped.len() < MAX_SKIPPED {
+            let latest = last_retry.as_ref().unwrap_or(exchange);
+            let Some(plugin) = latest.answered_by() else {
+                break;
+            };
+            if plugin == request.plugin.as_str() || skipped.contains(plugin) {
+                break;
+            }
+            skipped.insert(plugin.to_owned());
+            last_retry = Some(self.send(request, &skipped).await?);
         }
-        exchange.bypass = last.map(|exchange| Box::new(Bypass { skipped, exchange }));
-        Some(())
+        exchange.bypass = last_retry.map(|exchange| Box::new(Bypass { skipped, exchange }));
+        Ok(())
     }
 }

@@ -1,10 +1,20 @@
-//! Starts the Kong of a rehearsal, with its stub and its plugin servers.
+//! Starts the temporary Kong of a *rehearsal*, which tests a release with requests.
+//!
+//! 1. Create the *seal*, which denies Kong the network and counts these *refusals*.
+//! 2. Write the declarative file and the *observer*, a Lua module that records the calls of
+//!    plugins.
+//! 3. Start the *stub*, which stands for every upstream, and the servers of plugins in Go.
+//! 4. Start Kong, and wait until the observer answers.
+//!
+//! A plugin is *unserved* if it needs a plugin server that kctl does not start. Kong runs without
+//! it.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
 use kctl_rehearsal::run::{Answer, Call, Need, Phase};
 use kctl_shared::codes::Code;
@@ -45,6 +55,7 @@ impl RehearsalKong {
             seal: seal.clone(),
         };
         launch.run().await.map_err(|failure| match seal {
+            // With the network, the start might have succeeded.
             Some(seal) if seal.count_refusals() > 0 => StartError::Needs(Need::Network),
             _ => StartError::Failed(failure),
         })
@@ -78,19 +89,15 @@ impl Launch<'_> {
         let config = self.write_files(&settings)?;
         let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
         let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
-        let workers = kong.prepare(&settings).await?;
+        let workers_rights = kong.prepare(&settings).await?;
 
         let io_failure = |error| scratch_failure(&error);
         let directory = &self.scratch.directory;
         directory
-            .create_subdirectory_for(WORKERS_DIR, &workers)
+            .create_subdirectory_for(WORKERS_DIR, &workers_rights)
             .map_err(io_failure)?;
         let stub = Stub::listen(&self.path(UPSTREAM_SOCKET)).map_err(io_failure)?;
-        let mut servers = Vec::new();
-        for plugin in &self.setup.go_plugins {
-            let seal = self.seal.as_deref();
-            servers.push(GoServer::start(plugin, &workers, &self.path(WORKERS_DIR), seal).await?);
-        }
+        let servers = self.start_go_servers(&workers_rights).await?;
         kong.start(self.seal.clone()).await?;
 
         let observer = Observer::connect(&self.scratch.prefix().join(PROXY_SOCKET))
@@ -107,11 +114,20 @@ impl Launch<'_> {
                 .open(&kong.error_log())
                 .map_err(io_failure)?,
             worker,
-            is_fit: true,
+            is_responsive: true,
             unserved_plugins: BTreeSet::from_iter(unserved_plugins),
             scratch: self.scratch,
             seal: self.seal,
         })
+    }
+
+    async fn start_go_servers(&self, user: &Rights) -> Result<Vec<GoServer>, Failure> {
+        let directory = self.path(WORKERS_DIR);
+        let mut servers = Vec::new();
+        for plugin in &self.setup.go_plugins {
+            servers.push(GoServer::start(plugin, user, &directory, self.seal.as_deref()).await?);
+        }
+        Ok(servers)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -135,6 +151,7 @@ impl Launch<'_> {
             upstream: &self.path(UPSTREAM_SOCKET),
             temporary: &self.path(WORKERS_DIR),
         };
+        // Under this name, nginx loads the observer in place of Kong's main module.
         self.scratch
             .write("kong.lua", observer.render().as_bytes())?;
 
@@ -158,7 +175,8 @@ impl Launch<'_> {
         Ok(config)
     }
 
-    /// Returns the worker's pid. nginx listens already, so one request is enough to wait.
+    /// Returns the worker's pid, or `None` if a plugin keeps it from answering. nginx listens
+    /// already, so a single request waits until the worker is up.
     async fn wait_for_worker(
         &self,
         observer: &Observer,
@@ -168,11 +186,10 @@ impl Launch<'_> {
             .control(&Instructions::for_background(), WORKER_START_LIMIT)
             .await;
 
-        // A plugin's error is part of the run. After an error of Kong's own, no request counts.
+        // An error of a plugin is a result of the rehearsal. One of Kong's own is a failed start.
         let mut calls = trace.iter().flat_map(|trace| &trace.calls);
-        if !calls.any(|call| call.error.is_some())
-            && let Some(failure) = find_init_failure(&kong.read_error_log())
-        {
+        let has_plugin_thrown = calls.any(|call| call.error.is_some());
+        if !has_plugin_thrown && let Some(failure) = find_init_failure(&kong.read_error_log()) {
             return Err(failure);
         }
         let was_refused = self
@@ -191,6 +208,7 @@ impl Launch<'_> {
     }
 }
 
+/// Records that the server has asked for the network, as a call of its plugin.
 fn find_need_at_start(server: &GoServer) -> Option<Call> {
     server.has_asked_for_network().then(|| Call {
         plugin: server.plugin.to_string(),

@@ -147,11 +147,11 @@ impl KongYml {
         let old_names = BTreeSet::from_iter(self.listed_names().unwrap_or_default());
         let new_names = BTreeSet::from_iter(edited.listed_names().unwrap_or_default());
         let kept_names = &old_names - &change.remove;
-        if new_names != &kept_names | &change.add
-            || edited.other_settings() != self.other_settings()
-            || edited.link_dir(managed_path) != change.link_dir
-            || edited.users_lua_path(managed_path) != self.users_lua_path(managed_path)
-        {
+        let has_names = new_names == &kept_names | &change.add;
+        let has_lua_path = edited.link_dir(managed_path) == change.link_dir
+            && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
+        let keeps_the_rest = edited.other_settings() == self.other_settings();
+        if !(has_names && has_lua_path && keeps_the_rest) {
             return Err(unsafe_yaml("the edit would change other settings as well"));
         }
         Ok(edited.text.into_bytes())

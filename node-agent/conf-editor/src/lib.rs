@@ -6,6 +6,8 @@
 //! | [`dialect`] | What differs between Kong's versions, such as the format of the file |
 //! | [`kong_conf`], [`kong_yml`] | Edit the text of one format |
 //! | [`node_conf`] | Picks the format that a node's Kong reads |
+//!
+//! May use: `kctl-shared`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod dialect;

@@ -1,4 +1,7 @@
 //! A node's configuration file, in the format that its Kong reads.
+//!
+//! kctl edits two values in it: the list of plugins, and the Lua path. Its own entries in that path
+//! lead to the *link directory*, from which Kong loads the plugins that kctl manages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

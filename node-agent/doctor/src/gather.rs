@@ -414,11 +414,13 @@ async fn find_uses(
         .unwrap_or_default();
 
     for name in facts.in_use().into_iter().flatten() {
-        if !(facts.is_loaded(name) && listed.contains(name))
+        let is_missing = !facts.is_loaded(name) || !listed.contains(name);
+        if is_missing
             && let Ok(plugin) = PluginName::parse(name)
             && let Ok(Ok(entities)) =
                 tokio::time::timeout(HTTP_TIMEOUT, admin.entities(&plugin)).await
         {
+            // A global configuration has no target.
             let targets = entities.into_iter().map(|entity| {
                 if entity.target.is_empty() {
                     entity.scope

@@ -8,6 +8,9 @@
 //! [`gather`] reads files, processes and APIs, and runs scratch Kongs. [`diagnose`] is pure.
 //! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause.
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
+//!
+//! May use: `kctl-shared`, `kctl-package`, `kctl-conf-editor`, `kctl-host`, `kctl-agent-core`,
+//! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`.
 
 pub mod causes;
 mod checks;

@@ -1,4 +1,5 @@
-//! Says what kctl's checks on traffic cannot see in this Kong's access log, and words the [`cure`].
+//! Names the *blind spots* of this Kong's access log: what kctl's checks on traffic cannot see in
+//! it, such as statuses or hosts. It also words the *cure*: the settings that remove them.
 //!
 //! Kong works without that cure, and its default log lacks hosts and times. So this is a *note*:
 //! unlike a finding, it changes no exit code, and `--fix` leaves it alone.
@@ -62,7 +63,8 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
     })
 }
 
-/// A cure builds on the settings that Kong runs with, so it would overwrite such an edit.
+/// Whether kong.conf has an edit of the logs that Kong has not loaded yet. A cure builds on the
+/// running settings, so it would undo that edit.
 fn has_unloaded_edit(facts: &Facts) -> bool {
     let edited = origin::difference(facts).contradicted;
     origin::origin(facts) == Origin::EditedConf
@@ -70,40 +72,36 @@ fn has_unloaded_edit(facts: &Facts) -> bool {
 }
 
 fn find_blind_spots(log: &ChosenLog) -> BlindSpots {
-    let unless =
+    let describe_if_missing =
         |is_logged: bool, name: &str| (!is_logged).then(|| format!("the access log has no {name}"));
     BlindSpots {
         statuses: log.describe_status_gap(),
-        paths: unless(log.fields.path, "$request"),
-        hosts: unless(log.fields.host, "$host"),
-        times: unless(log.fields.request_time, "$request_time"),
+        paths: describe_if_missing(log.fields.path, "$request"),
+        hosts: describe_if_missing(log.fields.host, "$host"),
+        times: describe_if_missing(log.fields.request_time, "$request_time"),
     }
 }
 
+/// Improves the present log if that is enough, and otherwise adds a second one.
 fn choose_cure(log: &AccessLog) -> Cure<'_> {
     let mut cure = Cure::new(log);
-    match &log.chosen {
-        Ok(chosen) if chosen.condition.is_none() => {
-            let is_timely = !chosen.buffering.is_too_slow() || cure.flush_sooner(chosen);
-            let fields = &chosen.fields;
-            let has_fields = fields.path && fields.host && fields.request_time;
-            if is_timely && (has_fields || cure.extend_default_format(chosen)) {
-                return cure;
-            }
-        }
-        Err(NoLog::Off { setting: None }) => {
-            let first_step = "first delete `access_log off` from the proxy's server, \
-                              in the nginx template or an included file";
-            cure.effects.push(first_step.into());
-        }
-        Ok(_) | Err(_) => {}
+    if let Ok(chosen) = &log.chosen
+        && cure.improve(chosen).is_ok()
+    {
+        return cure;
+    }
+    if let Err(NoLog::Off { setting: None }) = &log.chosen {
+        let first_step = "first delete `access_log off` from the proxy's server, \
+                          in the nginx template or an included file";
+        cure.effects.push(first_step.into());
     }
     cure.add_log();
     cure
 }
 
-/// A variable overrides kong.conf. And a kong.conf that used the format of a variable would be
-/// invalid for every command that lacks this variable.
+/// Whether the cure must set `key` as a `KONG_…` variable, and not in kong.conf. It must if a
+/// variable sets the key now. It also must if a variable defines the log's format: a kong.conf that
+/// named this format would be invalid for every command that lacks the variable.
 fn needs_variable(facts: &Facts, key: &str) -> bool {
     is_from_environment(facts, key) || is_from_environment(facts, cure::FORMAT_KEY)
 }
@@ -126,10 +124,13 @@ fn format_setting(facts: &Facts, key: &str, value: &str) -> String {
 fn advise(facts: &Facts, keys: &[&str]) -> String {
     let conf = facts.conf_path.display();
     let set_in = |place: &str| format!("set these in {place}, in place of any present values");
-    let place = match keys.iter().filter(|key| needs_variable(facts, key)).count() {
-        0 => return facts.then_load(&set_in(&conf.to_string())),
-        count if count == keys.len() => "Kong's environment".to_owned(),
-        _ => format!("{conf} and Kong's environment"),
+    if !keys.iter().any(|key| needs_variable(facts, key)) {
+        return facts.then_load(&set_in(&conf.to_string()));
+    }
+    let place = if keys.iter().all(|key| needs_variable(facts, key)) {
+        "Kong's environment".to_owned()
+    } else {
+        format!("{conf} and Kong's environment")
     };
     format!("{}, then start Kong or its container again", set_in(&place))
 }

@@ -468,8 +468,8 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
         let link_dirs = directory
             .parent()
             .filter(|parent| parent.ends_with("gen"))?;
-        let _number = directory.file_name()?.to_str()?.parse::<u64>().ok()?;
-        Some(link_dirs.parent()?.to_path_buf())
+        let is_numbered = directory.file_name()?.to_str()?.parse::<u64>().is_ok();
+        is_numbered.then_some(link_dirs.parent()?.to_path_buf())
     })
 }
 

@@ -1,4 +1,9 @@
 //! Reads what a line of the access log says about its request, by the log's `log_format`.
+//!
+//! A *slot* is a fact that kctl takes from a line, such as the status or the *target*, which is the
+//! path with its query. A *pattern* splits a line into the values of the slots, and leaves a slot
+//! empty if the line can be split in several ways. Each format has a cautious pattern, and a second
+//! one that assumes a well-formed request and so leaves fewer slots empty.
 
 use crate::pattern::{Pattern, Values};
 use crate::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
@@ -47,7 +52,7 @@ pub struct Format {
     pub has_status: bool,
     /// A format with line breaks writes several lines for each request.
     pub lines_per_request: usize,
-    /// Assumes nothing about a client's text. Only this pattern decides on statuses and times.
+    /// The cautious pattern. Only it decides on statuses and times, so no client can forge them.
     any_request: Pattern,
     /// Finds the method, target and host where they stand unquoted beside other text.
     usual_request: Pattern,
@@ -55,10 +60,14 @@ pub struct Format {
     escape: Escape,
 }
 
+/// The variable from which the target comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TargetSource {
+    /// `$request`, such as `GET /a?b HTTP/1.1`.
     RequestLine,
+    /// `$request_uri`, such as `/a?b`.
     Target,
+    /// `$uri`: decoded, and without the query.
     DecodedPath,
 }
 
@@ -140,27 +149,33 @@ impl Format {
         })
     }
 
+    /// Splits with the cautious pattern, and lets the other fill in what that says too little about.
     fn split<'a>(&self, line: &'a [u8]) -> Option<Values<'a>> {
         let mut values = self.any_request.split(line)?;
-        let needs_method = self.fields.method && self.target_source != TargetSource::RequestLine;
-        let wanted = [
-            (Slot::Target as usize, self.fields.path),
-            (Slot::Host as usize, self.fields.host),
-            (Slot::Method as usize, needs_method),
-        ];
-        if wanted
-            .iter()
-            .any(|&(slot, is_wanted)| is_wanted && values[slot].is_none())
+        if self.lacks_part_of_request(&values)
             && let Some(usual) = self.usual_request.split(line)
         {
-            for (slot, _) in wanted {
-                values[slot] = values[slot].or(usual[slot]);
+            for slot in [Slot::Target, Slot::Host, Slot::Method] {
+                let index = slot as usize;
+                values[index] = values[index].or(usual[index]);
             }
         }
         Some(values)
     }
 
-    /// Resolves the log's escapes. In a decoded path, it encodes what has a meaning in a target.
+    /// Whether the format has a target, host or method that `values` lacks.
+    fn lacks_part_of_request(&self, values: &Values<'_>) -> bool {
+        let is_empty = |slot: Slot| values[slot as usize].is_none();
+        // A request line brings the method along with the target.
+        let has_separate_method =
+            self.fields.method && self.target_source != TargetSource::RequestLine;
+        (self.fields.path && is_empty(Slot::Target))
+            || (self.fields.host && is_empty(Slot::Host))
+            || (has_separate_method && is_empty(Slot::Method))
+    }
+
+    /// Returns the target as a client would send it. That resolves the log's escapes such as
+    /// `\x22`, and encodes `%` and `?` again if nginx has decoded the path.
     fn restore_target<'a>(&self, mut text: &'a [u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
         let is_decoded = self.target_source == TargetSource::DecodedPath;
         let first_change = if is_decoded {

@@ -10,6 +10,8 @@
 //! | `separator` | Finds the literal text between two values |
 //! | `variables` | Knows what nginx can write for each variable |
 //! | `values` | Parses these values |
+//!
+//! May use: `kctl-shared`.
 #![deny(clippy::disallowed_methods)]
 
 mod format;

@@ -7,6 +7,9 @@
 //!
 //! nginx escapes quotation marks, tabs and line breaks in values. Such a character in a separator
 //! is an *anchor*: it can match at only one place. So usual formats allow only one way.
+//!
+//! A field's *syntax* says which values its variable can have. Its *slot*, if it has one, is where
+//! the result keeps that value; the other fields are only skipped.
 
 use crate::separator::Separator;
 use crate::values::Escape;
@@ -96,6 +99,7 @@ impl Pattern {
         for (index, variable) in variables.iter().enumerate() {
             let mut syntax = syntax_of(&variable.name);
             let mut slot = variable.slot;
+            // Fields without a boundary between them become one text, whose value is of no use.
             while fields.pop_if(|last| last.runs_into(syntax)).is_some() {
                 syntax = Syntax::Text;
                 slot = None;
@@ -109,13 +113,11 @@ impl Pattern {
             });
         }
 
-        let last_slot = fields.iter().rposition(|field| field.slot.is_some());
-        let last_needed =
-            (last_slot.unwrap_or(0)..fields.len()).find(|at| fields[*at].has_anchor());
+        let tail = split_off_tail(&mut fields);
         Self {
             beginning: Separator::new(beginning),
-            tail: last_needed.map(|at| fields.split_off(at + 1)),
             fields,
+            tail,
             escape,
         }
     }
@@ -157,6 +159,7 @@ impl Pattern {
         let mut anchors = memchr::memchr3_iter(b'"', b'\t', b'\n', text);
         let anchor = match self.escape {
             Escape::Default => anchors.next(),
+            // JSON keeps a quotation mark in a value, with a backslash before it.
             Escape::Json => anchors.find(|at| {
                 let backslashes = text[..*at].iter().rev().take_while(|byte| **byte == b'\\');
                 backslashes.count() % 2 == 0
@@ -165,6 +168,16 @@ impl Pattern {
         };
         anchor.unwrap_or(text.len())
     }
+}
+
+/// Removes and returns the fields that need no search; see [`Pattern::tail`].
+fn split_off_tail(fields: &mut Vec<Field>) -> Option<Vec<Field>> {
+    let last_with_slot = fields
+        .iter()
+        .rposition(|field| field.slot.is_some())
+        .unwrap_or(0);
+    let next_with_anchor = (last_with_slot..fields.len()).find(|at| fields[*at].has_anchor())?;
+    Some(fields.split_off(next_with_anchor + 1))
 }
 
 /// Tries all ways in which a line fits a pattern.
@@ -181,8 +194,12 @@ struct Search<'p, 'a> {
 struct Ambiguous;
 
 impl<'a> Search<'_, 'a> {
-    /// Records each match of `fields` with `text`, the rest of the line. The *room* is the length
-    /// of `text` before its first anchor.
+    /// Records each match of `fields` with `text`, the rest of the line. A way that does not fit
+    /// ends with `Ok` too, and records nothing.
+    ///
+    /// The *room* is the length of `text` before its first anchor. `known_room` passes it from
+    /// field to field, and is `None` once an anchor is passed, so each anchor is searched only
+    /// once.
     fn match_fields(
         &mut self,
         mut fields: &[Field],
@@ -261,6 +278,7 @@ impl<'a> Search<'_, 'a> {
         Ok(Some(rest))
     }
 
+    /// Empties each slot in which the current way disagrees with the earlier ones.
     fn record_match(&mut self) -> Result<(), Ambiguous> {
         let Some(agreed) = &mut self.agreed else {
             self.agreed = Some(self.current);

@@ -90,6 +90,7 @@ pub struct Period {
 }
 
 impl Period {
+    /// The period of `length_ms` that contains `ms`. Periods begin at multiples of their length.
     fn around(ms: u64, length_ms: u64) -> Self {
         let earliest = Timestamp(ms - ms % length_ms);
         Self {
@@ -111,6 +112,7 @@ pub struct TimeParser {
 }
 
 impl TimeParser {
+    /// Parses `$time_local`, `$time_iso8601` or `$msec`, which it tells apart by their lengths.
     pub fn parse(&mut self, text: &[u8]) -> Option<Period> {
         let layout = match text.len() {
             LOCAL_TIME_BYTES => "%d/%b/%Y:%T %z",

@@ -1,4 +1,7 @@
 //! What nginx can write for each variable of a `log_format`, and which variables kctl reads.
+//!
+//! A line of the log does not mark where one value ends and the next begins. The [`Syntax`] of each
+//! variable narrows that down: it gives the longest possible value, and rejects incomplete ones.
 
 use crate::values::{ISO_TIME_BYTES, LOCAL_TIME_BYTES, split_request_line};
 
@@ -160,10 +163,12 @@ impl Syntax {
         }
     }
 
-    /// Whether a value that `next_byte` follows always has its greatest length.
+    /// Whether a value must have its greatest length if the format has `next_byte` after it. That
+    /// is so if the length is fixed, or if no value contains this byte.
     pub fn is_longest_before(self, next_byte: u8) -> bool {
         match self {
             Self::Status | Self::Time(_) => true,
+            // A list contains spaces, as in `502, 200`.
             Self::Numbers | Self::Statuses | Self::Words if next_byte == b' ' => false,
             _ => self.max_length(&[next_byte]) == 0,
         }
@@ -202,14 +207,10 @@ impl Syntax {
             Self::Time(length) => value.len() == length && value[0].is_ascii_digit(),
             Self::Integer | Self::Method => !value.is_empty(),
             Self::Seconds => matches!(value, [_, .., b'.', _, _, _]),
-            // The value must not begin or end in the middle of `, ` or ` : `.
-            Self::Numbers | Self::Words => !matches!(
-                value,
-                [.., b',' | b' '] | [.., b' ', b':'] | [b' ', ..] | [b':', b' ', ..]
-            ),
+            Self::Numbers | Self::Words => is_whole_list(value),
             Self::Statuses => {
                 let mut items = value.split(|byte| matches!(byte, b',' | b':' | b' '));
-                Self::Numbers.is_complete(value)
+                is_whole_list(value)
                     && items
                         .all(|item| matches!(item, [] | [b'-']) || Self::Status.is_complete(item))
             }
@@ -223,6 +224,14 @@ impl Syntax {
     pub fn is_greedy(self) -> bool {
         matches!(self, Self::Host | Self::Path | Self::PathAndQuery)
     }
+}
+
+/// nginx joins the items of a list with `, ` or ` : `. A list neither begins nor ends inside these.
+#[inline(always)]
+fn is_whole_list(value: &[u8]) -> bool {
+    let begins_inside = matches!(value, [b' ', ..] | [b':', b' ', ..]);
+    let ends_inside = matches!(value, [.., b',' | b' '] | [.., b' ', b':']);
+    !begins_inside && !ends_inside
 }
 
 /// Finds the first byte that is not allowed. A space may only join values, as in `, ` and ` : `.

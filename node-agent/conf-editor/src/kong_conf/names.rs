@@ -51,11 +51,10 @@ pub(super) fn find_wrong_name(list: &str) -> Option<&str> {
         .split(',')
         .next()
         .is_some_and(|first| first.trim() == "off");
-    if is_off
-        || ["$", "{{", "{%", "<%"]
-            .iter()
-            .any(|mark| list.contains(mark))
-    {
+    let has_placeholder = ["$", "{{", "{%", "<%"]
+        .iter()
+        .any(|mark| list.contains(mark));
+    if is_off || has_placeholder {
         return None;
     }
     let names = list

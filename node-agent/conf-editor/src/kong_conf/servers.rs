@@ -164,8 +164,10 @@ pub(super) fn edit(
         return Ok(conf);
     }
 
-    // Edit the list. The first call only checks that its value is plain text.
-    directive::names_in(&conf, NAMES)?;
+    // Edit the list. That is impossible if it comes from a vault, for example.
+    if !conf.is_plain_text(NAMES) {
+        return Err(unmanaged(NAMES));
+    }
     let added = new_list.difference(&old_list).map(String::as_str).collect();
     let removed = &old_list - &new_list;
     let mut edited = conf.reparse(directive::edit_list(&conf, NAMES, &added, &removed)?)?;
@@ -223,6 +225,7 @@ impl UserServers {
             if wanted.keys().any(is_its_plugin) {
                 servers.replaced.insert(own_server, user_server);
             } else if change.add.union(&change.remove).any(is_its_plugin) {
+                // The plugin is removed, or stays listed with a release in Lua.
                 servers.obsolete.push(user_server);
             } else {
                 servers.restored.push(user_server);

@@ -26,7 +26,8 @@ impl KongConf {
         text
     }
 
-    /// The splices that delete `ranges` of the joined line of `entry`.
+    /// The splices that delete `ranges` of the setting `entry`. A setting may continue over several
+    /// lines with `\`; the ranges count as if these were joined into one.
     pub(super) fn deletions(&self, entry: &Entry, ranges: Vec<Range<usize>>) -> Vec<Splice> {
         ranges
             .into_iter()
@@ -52,7 +53,8 @@ impl KongConf {
         };
 
         let at = place.unwrap_or(self.text.len());
-        if at == self.text.len() && at > 0 && !self.text.ends_with(b"\n") {
+        let lacks_final_break = !self.text.is_empty() && !self.text.ends_with(b"\n");
+        if at == self.text.len() && lacks_final_break {
             // The file has no final line break, and does not get one.
             line.insert(0, b'\n');
         } else {
@@ -84,6 +86,7 @@ impl KongConf {
         self.spliced(vec![(span, Vec::new())])
     }
 
+    /// Whether kctl has added the line of `entry`.
     pub(super) fn is_marked(&self, entry: &Entry) -> bool {
         if self.marks_above() {
             let above = &self.text[self.line_above(entry)];

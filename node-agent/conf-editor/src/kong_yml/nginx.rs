@@ -1,5 +1,7 @@
 //! Reads and edits `lua_package_path` in the nginx configuration that a kong.yml carries as a block
 //! of text.
+//!
+//! kctl's entries in that path lead to the *link directory*, from which Kong loads kctl's plugins.
 
 use std::ops::Range;
 use std::path::Path;
@@ -71,11 +73,11 @@ pub fn edit(
 ) -> Result<String, Failure> {
     let ranges = find_values(text);
     let [range] = ranges.as_slice() else {
-        if link_dir.is_none()
-            && ranges
-                .iter()
-                .all(|range| managed_path.link_dir_in(&text[range.clone()]).is_none())
-        {
+        // Only a single directive can be edited. That does not matter if there is nothing to do.
+        let has_old_entries = ranges
+            .iter()
+            .any(|range| managed_path.link_dir_in(&text[range.clone()]).is_some());
+        if link_dir.is_none() && !has_old_entries {
             return Ok(text.to_owned());
         }
         let message = format!(

@@ -32,8 +32,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 /// Finds a kong.conf that `kong prepare` rejects.
 fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
     // A file that cannot be read has its own finding.
-    facts.conf()?;
-    let failure = facts.rendered.as_ref()?.as_ref().err()?;
+    let (Some(Ok(_readable)), Some(Err(failure))) = (&facts.conf, &facts.rendered) else {
+        return None;
+    };
     let is_from_nginx =
         failure.message.contains("[emerg]") || failure.message.contains(phrases::UNKNOWN_DIRECTIVE);
     let code = match failure.code {
@@ -51,8 +52,10 @@ fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
 
 /// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
 fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
-    // This applies only if Kong accepts kong.conf itself.
-    facts.rendered()?;
+    let is_conf_accepted = facts.rendered().is_some();
+    if !is_conf_accepted {
+        return None;
+    }
     let error = facts.prepared()?.render_error.as_ref()?;
     let message =
         "the prepared configuration still has an invalid setting that kong.conf no longer contains";

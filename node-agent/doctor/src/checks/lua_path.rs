@@ -99,7 +99,8 @@ fn diagnose_entry(entry: &str) -> Option<Mistake> {
         .map(str::trim)
         .filter(|part| !part.is_empty())
         .collect();
-    if parts.len() > 1 && parts.iter().all(|part| part.starts_with(['/', '.'])) {
+    let are_all_paths = parts.iter().all(|part| part.starts_with(['/', '.']));
+    if parts.len() > 1 && are_all_paths {
         let entries: Vec<_> = parts.into_iter().map(correct_entry).collect();
         return mistake(
             "has several paths, which must be separated by `;`",

@@ -161,12 +161,12 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
     .fix(format!(
         "enable {plugins} on this node, or delete the configurations that use it"
     ));
-    let finding =
-        if facts.has_passed_load_test() && missing.iter().all(|name| facts.is_in_conf(name)) {
-            finding.repair(Repair::Load)
-        } else {
-            finding
-        };
+    let are_all_listed = missing.iter().all(|name| facts.is_in_conf(name));
+    let finding = if are_all_listed && facts.has_passed_load_test() {
+        finding.repair(Repair::Load)
+    } else {
+        finding
+    };
     Some(match missing.as_slice() {
         [one] => finding.about(*one),
         _ => finding,

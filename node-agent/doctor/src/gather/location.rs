@@ -123,6 +123,7 @@ impl KongLocation {
 
         // A Kong without a kong.conf is taken for a container if its user is only a guess, that is,
         // if neither a master process nor a systemd unit is known.
+        // `is_new` marks the empty file that stands in for a missing one.
         let is_file_missing = file.is_new;
         let is_container =
             is_supervised || (is_file_missing && cli.identity.source == Source::Guess);

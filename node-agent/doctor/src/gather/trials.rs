@@ -485,43 +485,28 @@ fn without_plugin(
 ) -> Option<(Environment, Vec<u8>)> {
     let mut environment = environment.clone();
     // A list in the environment overrides the file in every Kong version.
-    if let Some(key) = LIST_VARIABLES
-        .iter()
-        .find(|key| environment.contains_key(**key))
-    {
-        let list = environment.get(*key).cloned().unwrap_or_default();
-        let names: Vec<&str> = list.split(',').map(str::trim).collect();
-        let remaining: Vec<&str> = names
-            .iter()
-            .copied()
-            .filter(|listed| *listed != name)
-            .collect();
-        let was_listed = remaining.len() < names.len();
-        environment.insert((*key).to_owned(), format_list(&remaining));
-        return was_listed.then(|| (environment, text.to_vec()));
+    for variable in LIST_VARIABLES {
+        if let Some(list) = environment.get_mut(variable) {
+            *list = format_list_without(list.split(',').map(str::trim).collect(), name)?;
+            return Some((environment, text.to_vec()));
+        }
     }
 
     let conf = NodeConf::parse(text, grammar).ok()?;
     let names = conf.plugins().ok()?;
-    if names.iter().all(|listed| listed != name) {
+    let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
+    if let Ok(edited) = remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))) {
+        return Some((environment, edited));
+    }
+
+    // The file cannot be edited automatically, or this was its only plugin. So override its list
+    // with the variable, unless this Kong is old enough to have other lists too.
+    let has_single_list = matches!(grammar, Grammar::Conf(style) if style.lists == Lists::Plugins);
+    if !has_single_list {
         return None;
     }
-    let edited = remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl")));
-    match (edited, grammar) {
-        (Ok(remaining), _) => Some((environment, remaining)),
-        // The file cannot be edited automatically, or this was its only plugin. So override its
-        // list with the variable.
-        (Err(_), Grammar::Conf(style)) if style.lists == Lists::Plugins => {
-            let remaining: Vec<&str> = names
-                .iter()
-                .map(String::as_str)
-                .filter(|listed| *listed != name)
-                .collect();
-            environment.insert("KONG_PLUGINS".into(), format_list(&remaining));
-            Some((environment, text.to_vec()))
-        }
-        (Err(_), _) => None,
-    }
+    environment.insert("KONG_PLUGINS".into(), shorter_list);
+    Some((environment, text.to_vec()))
 }
 
 /// The text of `conf` without `name` in its list.
@@ -585,13 +570,16 @@ fn outstanding_migrations(text: &str) -> &str {
     at.map_or(text, |at| &text[at..])
 }
 
-/// Formats the names as a value of `plugins`.
-fn format_list(names: &[&str]) -> String {
-    if names.is_empty() {
-        "off".to_owned()
-    } else {
-        names.join(",")
+/// Formats the other names as a value of `plugins`; `None` if `removed` is not among `names`.
+fn format_list_without(mut names: Vec<&str>, removed: &str) -> Option<String> {
+    if !names.contains(&removed) {
+        return None;
     }
+    names.retain(|name| *name != removed);
+    if names.is_empty() {
+        names.push("off");
+    }
+    Some(names.join(","))
 }
 
 /// The path from which the names of the doctor's scratch directories are derived.

@@ -1,4 +1,4 @@
-//! Chooses the settings that give the agent a complete access log.
+//! Chooses the *cure*: the settings that give the agent a complete access log.
 //!
 //! Other programs may parse the owner's log, so the usual cure is a second one. Kong writes the
 //! value of an `nginx_*` setting into nginx's configuration verbatim. So a key that is taken gets a
@@ -26,10 +26,13 @@ const COMBINED: &str = concat!(
     r#""$http_referer" "$http_user_agent""#
 );
 const REQUEST_ID: &str = r#" kong_request_id: "$kong_request_id""#;
-/// What both lack.
+/// The fields that kctl needs, and that both default formats lack.
 const MISSING_FIELDS: &str = r#" $host $request_time "$upstream_status""#;
 const LOG_FILE: &str = "logs/kctl_access.log";
 const STANDARD_OUTPUT: &str = "/dev/stdout";
+
+/// No change of the present log's settings makes it complete.
+pub struct NeedsSecondLog;
 
 pub struct Cure<'a> {
     present: &'a AccessLog,
@@ -48,32 +51,48 @@ impl<'a> Cure<'a> {
         }
     }
 
-    /// Makes nginx write the log's buffer every second. Returns false if no setting has that log.
-    pub fn flush_sooner(&mut self, log: &ChosenLog) -> bool {
+    /// Changes the settings of the present log. Changes that were made before an error stay.
+    pub fn improve(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
+        // With `if=`, the owner leaves requests out on purpose.
+        if log.condition.is_some() {
+            return Err(NeedsSecondLog);
+        }
+        if log.buffering.is_too_slow() {
+            self.flush_sooner(log)?;
+        }
+        let has_needed_fields = log.fields.path && log.fields.host && log.fields.request_time;
+        if !has_needed_fields {
+            self.extend_default_format(log)?;
+        }
+        Ok(())
+    }
+
+    /// Makes nginx write the log's buffer every second.
+    fn flush_sooner(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
         let Some((key, mut words)) = self.find_setting(log) else {
-            return false;
+            return Err(NeedsSecondLog);
         };
         words.retain(|word| !word.starts_with("flush="));
         let value = format!("{} flush=1s", words.join(" "));
         self.settings.insert(key, value);
         self.effects
             .push("flush=1s alone lets kctl see status codes in time".into());
-        true
+        Ok(())
     }
 
     /// Appends the missing fields to a default format on a container's output, where a second log
-    /// would double the lines. Returns false for any other log.
-    pub fn extend_default_format(&mut self, log: &ChosenLog) -> bool {
+    /// would double the lines. Any other log keeps its format.
+    fn extend_default_format(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
         if !self.present.is_supervised {
-            return false;
+            return Err(NeedsSecondLog);
         }
         let request_id = match log.format_name.as_str() {
             "combined" => "",
             "kong_log_format" => REQUEST_ID,
-            _ => return false,
+            _ => return Err(NeedsSecondLog),
         };
         let Some((key, words)) = self.find_setting(log) else {
-            return false;
+            return Err(NeedsSecondLog);
         };
         // The path and the format come first.
         let options = words.get(2..).unwrap_or_default().join(" ");
@@ -82,9 +101,10 @@ impl<'a> Cure<'a> {
         self.settings.insert(key, value.trim_end().to_owned());
         self.effects
             .push("each line of the log keeps its fields, and gets three more at its end".into());
-        true
+        Ok(())
     }
 
+    /// Adds a second log with all fields. `is_supervised` means that Kong runs in a container.
     pub fn add_log(&mut self) {
         // Nothing rotates a file in a container.
         let (path, effect) = if self.present.is_supervised {
@@ -140,7 +160,9 @@ impl<'a> Cure<'a> {
             .find_map(|key| {
                 let value = self.value(key);
                 let words: Vec<_> = value.split_whitespace().collect();
-                (*words.first()? == log.name && !value.contains(';')).then_some((key, words))
+                let has_one_directive = !value.contains(';');
+                let path = *words.first()?;
+                (has_one_directive && path == log.name).then_some((key, words))
             })
     }
 

@@ -113,34 +113,21 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         takes_all_plugins: args.source.single_plugin_option().is_none(),
         ..args.source.options()
     };
-    let resolved = install::resolve(
+    let mut resolved = install::resolve(
         args.source.request_with(options)?,
         &image,
         args.source.single_plugin_option(),
     )
     .await?;
     warn_of_skipped_executables(&resolved);
-    let packed_files: BTreeSet<(PathBuf, String)> = resolved
-        .iter()
-        .flat_map(|plugin| {
-            plugin
-                .loaded
-                .origins
-                .iter()
-                .map(|(_, file)| (plugin.source.path.clone(), file.clone()))
-        })
-        .collect();
+    forget_files_packed_elsewhere(&mut resolved);
     for ResolvedPlugin {
         source,
         mut loaded,
         lock,
     } in resolved
     {
-        // Another plugin of the same source may bring the file.
-        loaded
-            .package
-            .left_out
-            .retain(|file| !packed_files.contains(&(source.path.clone(), file.clone())));
+        // With a Kong, this is probably the image's build, which has the image's variables.
         if kong.is_some() {
             loaded.package = servers::keep_priority(loaded.package)?;
         }
@@ -179,7 +166,28 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     .await
 }
 
-/// A source with plugins in Lua gives none in Go.
+/// Each package lists the files of its source that it left out, for a warning. This drops those
+/// that another plugin of the same source has packed.
+fn forget_files_packed_elsewhere(plugins: &mut [ResolvedPlugin]) {
+    let mut packed_by_source = BTreeMap::<PathBuf, BTreeSet<String>>::new();
+    for plugin in plugins.iter() {
+        let packed = packed_by_source
+            .entry(plugin.source.path.clone())
+            .or_default();
+        packed.extend(plugin.loaded.origins.iter().map(|(_, file)| file.clone()));
+    }
+    for plugin in plugins {
+        let packed = &packed_by_source[&plugin.source.path];
+        plugin
+            .loaded
+            .package
+            .left_out
+            .retain(|file| !packed.contains(file));
+    }
+}
+
+/// Warns of plugins in Go that were left out. If a source has plugins in Lua, only those are
+/// packed.
 fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
     let in_lua = plugins
         .iter()
@@ -277,7 +285,8 @@ async fn test_and_write(
 ) -> Outcome {
     let tree = Tree::of(releases, args.socket_dir.as_deref())?;
     let settings = tree.settings(&target.lua_dir, &target.image)?;
-    announce_changes(target, &tree, releases, &settings)?;
+    ensure_no_needed_plugin_is_dropped(target, &tree)?;
+    announce_changes(target, &tree, releases, &settings);
     if kong.is_some() {
         check::ensure_libraries_fit(releases)?;
     }
@@ -314,34 +323,35 @@ async fn test_and_write(
     print_result(printer, args, releases, &environment, tested_with)
 }
 
-/// Says what the export keeps, replaces and deletes.
-///
-/// # Errors
-/// `DIRECTORY_NOT_EMPTY` if it would delete a plugin that the image's Kong loads.
+/// Fails if the export would delete the image's only copy of a plugin that its Kong loads.
+fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Result<(), Fault> {
+    let Target { image, lua_dir, .. } = target;
+    for plugin in target.list_dropped(tree) {
+        let is_listed = image.plugins().contains(&plugin.as_str());
+        let has_other_copy = image
+            .find_plugin(plugin.as_str())
+            .is_some_and(|dir| !dir.starts_with(lua_dir));
+        if is_listed && !has_other_copy {
+            let message = format!(
+                "the export would delete {plugin} of an earlier one, but Kong's `plugins` names it"
+            );
+            return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(
+                "to keep it, name another directory with --to; or take it out of KONG_PLUGINS",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Says what the export deletes, replaces and extends.
 fn announce_changes(
     target: &Target,
     tree: &Tree<'_>,
     releases: &[Release],
     settings: &BTreeMap<String, String>,
-) -> Result<(), Fault> {
+) {
     let Target { image, lua_dir, .. } = target;
-    let dropped = target.list_dropped(tree);
-    let is_elsewhere = |plugin: &str| {
-        image
-            .find_plugin(plugin)
-            .is_some_and(|dir| !dir.starts_with(lua_dir))
-    };
-    if let Some(plugin) = dropped
-        .iter()
-        .find(|plugin| image.plugins().contains(&plugin.as_str()) && !is_elsewhere(plugin.as_str()))
-    {
-        let message = format!(
-            "the export would delete {plugin} of an earlier one, but Kong's `plugins` names it"
-        );
-        return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
-            .hint("to keep it, name another directory with --to; or take it out of KONG_PLUGINS"));
-    }
-    for plugin in dropped {
+    for plugin in target.list_dropped(tree) {
         eprintln!("▲ deletes    {plugin} of the earlier export");
     }
 
@@ -369,7 +379,6 @@ fn announce_changes(
     if !extended.is_empty() {
         eprintln!("✔ adds to    the image's {}", join_names(&extended));
     }
-    Ok(())
 }
 
 fn print_result(

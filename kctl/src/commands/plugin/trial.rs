@@ -71,14 +71,19 @@ impl Trial<'_> {
         let mut last_contents = None;
         loop {
             let packed = self.pack().await;
-            // Other files change too, such as an editor's backups or this command's own output.
+            // Run again only if packing gives other releases or another error. Other files change
+            // too, such as an editor's backups or this command's own output.
             let contents = packed
                 .as_ref()
                 .map(Packed::digests)
                 .map_err(|error| format!("{error:?}"));
             if last_contents.as_ref() != Some(&contents) {
                 last_contents = Some(contents);
-                match async { self.run(&packed?).await }.await {
+                let outcome = match packed {
+                    Ok(packed) => self.run(&packed).await,
+                    Err(error) => Err(error),
+                };
+                match outcome {
                     Ok(()) => {}
                     Err(CliError::OutputClosed) => return Err(CliError::OutputClosed),
                     Err(error) => _ = report_error(error),
@@ -110,6 +115,7 @@ impl Trial<'_> {
         })?;
         match report.problems.into_iter().next() {
             Some(problem) => Err(problem.into()),
+            // The file of `--lock` records only dependencies that have worked.
             None => packed.lock.as_ref().map_or(Ok(()), NewLock::save),
         }
     }
@@ -123,7 +129,8 @@ impl Trial<'_> {
         Ok(run.map_err(|error| verdict::explain_start_error(error, release))?)
     }
 
-    /// Returns the run of the new release, and how it differs.
+    /// Runs the release of `--against` and the new one. Returns the new one's run, and how it
+    /// differs.
     async fn compare(
         &self,
         former: &Staged<'_>,

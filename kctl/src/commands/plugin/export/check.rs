@@ -55,11 +55,9 @@ pub fn check_releases(
                 continue;
             };
             let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
-            if image_has_libraries
-                || has_user_policy
-                || is_exported(module)
-                || image.find_module(module).is_some()
-            {
+            let may_be_present =
+                image_has_libraries || is_exported(module) || image.find_module(module).is_some();
+            if may_be_present || has_user_policy {
                 continue;
             }
 
@@ -135,10 +133,12 @@ impl LocalKong {
         let kong = TemporaryKong::of_executable(bin).ok()?;
         let observation = kong.adapter.observe().await;
         let Some(known) = KnownKong::new(&observation.facts.version, observation.shipped) else {
-            eprintln!(
-                "▲ the Kong on this machine does not work: {}",
-                observation.trouble?.message
-            );
+            if let Some(trouble) = observation.trouble {
+                eprintln!(
+                    "▲ the Kong on this machine does not work: {}",
+                    trouble.message
+                );
+            }
             return None;
         };
 

@@ -1,5 +1,8 @@
-//! The settings that the image has before the export. kong.env overrides them, so it must repeat
-//! what they load.
+//! Reads the settings and plugins that a container image has before `kctl plugin export` adds to
+//! it. The command runs in the image's build, so the image is this machine.
+//!
+//! The export writes kong.env, a file of `KONG_*` variables. These override the image's settings,
+//! so they must repeat what those load. `lua_dir` is the export's own directory.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -71,7 +74,8 @@ impl BaseImage {
     pub fn lua_path_with(&self, dir: &Path) -> String {
         let own = ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
         let base = self.get(LUA_PATH).unwrap_or_default().trim_matches('"');
-        // The kong.env of an earlier export begins with one semicolon. Two stand for Lua's defaults.
+        // The path may come from an earlier export's kong.env, which puts a semicolon in front. Once
+        // joined, that would give `;;`, at which Lua inserts its default path.
         let base = base.strip_prefix(';').unwrap_or(base);
         let others = base
             .split(';')
@@ -97,19 +101,18 @@ impl BaseImage {
     /// The modules of `package` that the image has with other content, outside `lua_dir`.
     pub fn list_replaced_modules(&self, package: &Package, lua_dir: &Path) -> Vec<String> {
         let mut modules = Vec::new();
-        for extra in package
-            .extras
-            .iter()
-            .filter(|extra| !is_loader(&extra.bytes))
-        {
+        // Extras are the modules outside the plugin's own directory.
+        for extra in &package.extras {
+            // kctl generates the loader of a compiled library, so it never equals the image's file.
+            if is_loader(&extra.bytes) {
+                continue;
+            }
             let module = module_name(&extra.entry.path);
-            let file = self
-                .find_module(&module)
-                .filter(|file| !file.starts_with(lua_dir));
-            if file
-                .and_then(|file| fs::read(file).ok())
-                .is_some_and(|bytes| bytes != extra.bytes)
-            {
+            let Some(file) = self.find_module(&module) else {
+                continue;
+            };
+            let is_of_earlier_export = file.starts_with(lua_dir);
+            if !is_of_earlier_export && fs::read(file).is_ok_and(|bytes| bytes != extra.bytes) {
                 modules.push(module);
             }
         }

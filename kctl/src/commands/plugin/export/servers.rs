@@ -89,26 +89,36 @@ pub fn build_settings(
     settings
 }
 
-/// Gives a plugin in Go the priority that it takes from a variable of the image. Kong would run
-/// `-dump` with that variable, but an export answers from a file.
+/// Records the priority that a plugin in Go takes from a variable of the image.
+///
+/// Kong normally learns the priority by running the executable with `-dump`, which sees the image's
+/// variables. An export answers from a stored *dump*, which was made without them.
 pub fn keep_priority(package: Package) -> Result<Package, Fault> {
     let mut options = ServerOptions::of(&package);
-    let stated = Dump::of(&package).and_then(|dump| dump.priority());
-    let (Some(stated), None) = (stated, options.priority) else {
+    let is_set_by_user = options.priority.is_some();
+    if is_set_by_user {
+        return Ok(package);
+    }
+    let Some(stored) = Dump::of(&package).and_then(|dump| dump.priority()) else {
         return Ok(package);
     };
-
-    // Only numbers, because a build's other variables may be secrets.
-    let numbers =
-        utf8_variables(std::env::vars_os()).filter(|(_, value)| value.parse::<i32>().is_ok());
-    let in_image = query_priority(&package, &numbers.collect());
-    // A priority that only the user's kctl-dump.json changes is meant.
-    if let Some(priority) = in_image
-        && priority != stated
-        && in_image != query_priority(&package, &BTreeMap::new())
-    {
-        eprintln!("▲ kept       the priority {priority} from a variable; without it: {stated}");
+    if let Some(priority) = find_priority_from_variable(&package, stored) {
+        eprintln!("▲ kept       the priority {priority} from a variable; without it: {stored}");
         options.override_priority(priority);
     }
     options.apply(package)
+}
+
+/// The priority with this process's variables, if they make it differ from the `stored` one.
+fn find_priority_from_variable(package: &Package, stored: i32) -> Option<i32> {
+    // The executable gets only numbers, because a build's other variables may be secrets.
+    let numbers =
+        utf8_variables(std::env::vars_os()).filter(|(_, value)| value.parse::<i32>().is_ok());
+    let with_variables = query_priority(package, &numbers.collect())?;
+    if with_variables == stored {
+        return None;
+    }
+    // If the variables make no difference, the user has edited the dump on purpose.
+    let without_variables = query_priority(package, &BTreeMap::new());
+    (without_variables != Some(with_variables)).then_some(with_variables)
 }

@@ -1,4 +1,5 @@
-//! Checks the command line of a trial, and packs the sources that it names.
+//! Checks the command line of `kctl plugin try`, and packs the sources that it names. A *reference*
+//! is such a source: a path, a URL or the name of a rock.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,13 +24,18 @@ use crate::fail::{CliError, Outcome};
 pub struct Input {
     /// The plugin's `config`.
     pub config: Value,
+    /// The requests of `--probe`, and the effects that `--accept` allows.
     pub task: RehearsalTask,
+    /// Whether the plugin may use the network.
     pub confinement: Confinement,
     /// The plugin and its dependencies. They are parsed only once, because a path that is missing
     /// during an edit would look like the name of a rock.
     references: Vec<Reference>,
+    /// Another release of the plugin, to compare with.
     against: Option<Reference>,
     options: Options,
+    /// An option that the user gave and that fits only one plugin, for the error if there are
+    /// several.
     single_plugin_option: Option<&'static str>,
 }
 
@@ -38,6 +44,7 @@ pub struct Packed {
     pub new: Vec<Release>,
     /// With `--against`.
     pub former: Option<Vec<Release>>,
+    /// The chosen dependencies, for the file of `--lock`.
     pub lock: Option<NewLock>,
 }
 
@@ -107,7 +114,8 @@ impl Input {
         Ok(Packed { new, former, lock })
     }
 
-    /// The other release gets the same dependencies, and the options that fit any release.
+    /// What to pack for `--against`: that source in place of the plugin's, with the same
+    /// dependencies. The options that identify the new release do not apply to it.
     fn request_for(&self, against: &Reference) -> Request {
         let mut options = self.options.clone();
         options.sha256 = None;

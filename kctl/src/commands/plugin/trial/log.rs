@@ -1,4 +1,7 @@
-//! Picks the plugin's own lines from Kong's error log. Pure.
+//! Picks the plugin's own lines from Kong's error log, for the output of `kctl plugin try`. Pure.
+//!
+//! An *entry* of that log begins with a header, which has its time and level, and may have several
+//! lines.
 
 use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line};
 use kctl_rehearsal::run::Call;
@@ -15,7 +18,8 @@ pub struct LogLine {
     pub message: String,
 }
 
-/// Leaves out Kong's entries about the uncaught errors of `calls`, which the verdict has.
+/// Selects what the plugin has logged, and Kong's errors about its files. It leaves out the
+/// uncaught errors of `calls`, which the command reports as problems.
 pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
     let mut lines: Vec<LogLine> = Vec::new();
     for entry in split_entries(log) {
@@ -26,10 +30,16 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
             last.message += &format!("\n{}", row.trim_end_matches([' ', '|']));
             continue;
         }
-        let mut errors = calls.iter().filter_map(|call| call.error.as_deref());
-        let is_uncaught_error = errors.any(|error| entry.message.contains(error));
         let line = parse_own_entry(&entry, release).or_else(|| parse_error_about(&entry, release));
-        lines.extend(line.filter(|line| !(is_uncaught_error && line.place.is_empty())));
+        let Some(line) = line else {
+            continue;
+        };
+        // A line with a place is the plugin's own, even if it then throws the same text.
+        let is_from_kong = line.place.is_empty();
+        if is_from_kong && quotes_uncaught_error(&entry, calls) {
+            continue;
+        }
+        lines.push(line);
     }
     if !release.loaded.package.runtime().is_lua() {
         lines.extend(find_server_output(log));
@@ -37,8 +47,13 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
     lines
 }
 
-/// Splits at every header. The agent joins entries that a client may have forged, which would lose
-/// some of the author's.
+fn quotes_uncaught_error(entry: &Entry<'_>, calls: &[Call]) -> bool {
+    let mut errors = calls.iter().filter_map(|call| call.error.as_deref());
+    errors.any(|error| entry.message.contains(error))
+}
+
+/// Splits the log at every header. The agent's own reader distrusts some headers, because clients
+/// can forge them. Here that would only lose entries.
 fn split_entries(log: &str) -> Vec<Entry<'_>> {
     let mut starts = Vec::new();
     let mut position = 0;
@@ -57,8 +72,11 @@ fn split_entries(log: &str) -> Vec<Entry<'_>> {
 
 /// The output of a plugin server follows the last entry.
 fn find_server_output(log: &str) -> Option<LogLine> {
-    let is_output = |line: &&str| Entry::parse(line).is_none() && first_line(line) == *line;
-    let mut lines: Vec<&str> = log.lines().rev().take_while(is_output).collect();
+    let mut lines: Vec<&str> = log
+        .lines()
+        .rev()
+        .take_while(|line| !belongs_to_entry(line))
+        .collect();
     lines.reverse();
     (!lines.is_empty()).then(|| LogLine {
         level: "output".into(),
@@ -67,11 +85,18 @@ fn find_server_output(log: &str) -> Option<LogLine> {
     })
 }
 
+/// Whether the line begins an entry, or ends one with nginx's context, such as `, client: …`.
+fn belongs_to_entry(line: &str) -> bool {
+    let without_context = first_line(line);
+    Entry::parse(line).is_some() || without_context != line
+}
+
 /// An entry of Kong that names a file of the plugin, such as an error in one of its callbacks.
 fn parse_error_about(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
     let original = first_line(entry.message);
     let message = release.with_source_paths(original);
-    (entry.level == Level::Error && message != original).then(|| LogLine {
+    let names_file_of_plugin = message != original;
+    (entry.level == Level::Error && names_file_of_plugin).then(|| LogLine {
         level: level_name(entry),
         place: String::new(),
         message,

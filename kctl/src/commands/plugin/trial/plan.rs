@@ -1,4 +1,5 @@
-//! Makes up the gateway of a trial, which has one route for every path, and its requests. Pure.
+//! Makes up the gateway for `kctl plugin try`, which has one route for every path, and its
+//! requests. These are the user's *probes* from `--probe`, or else one GET and one POST. Pure.
 
 use kctl_lint::Schema;
 use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
@@ -16,7 +17,8 @@ const ROUTE_ID: &str = "00000000-0000-4000-8000-000000000002";
 const PLUGIN_ID: &str = "00000000-0000-4000-8000-000000000003";
 const POST_BODY: &str = r#"{"hello":"world"}"#;
 
-/// The plan has no document, because each release gets its own from [`build_document`].
+/// Plans the requests. The plan lacks the *document*, Kong's declarative configuration, because
+/// each release gets its own from [`build_document`].
 pub fn build(plugin: &PluginName, probes: &[Probe]) -> Plan {
     let requests = if probes.is_empty() {
         default_requests(plugin)
@@ -97,6 +99,7 @@ pub fn build_document(plugin: &PluginName, config: &Value, schema: Option<&Schem
     })
 }
 
+/// A schema demands a field with `required = true`, or with `ne = null` ("not equal").
 fn is_required(schema: &Schema, field: &str) -> bool {
     schema.fields.get(field).is_some_and(|attributes| {
         attributes.get("required") == Some(&Value::Bool(true))
@@ -120,11 +123,10 @@ pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
 /// Removes the fields that `other` has and `own` lacks, and returns their paths. A field that both
 /// lack stays, so that Kong reports a misspelt name.
 pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -> Vec<String> {
-    let may_have = |path: &str| {
-        let is_below = |unknown: &String| path.starts_with(unknown.trim_end_matches('*'));
-        own.fields.contains_key(path) || own.simulated.iter().any(is_below)
-    };
-    let foreign_paths = other.fields.keys().filter(|path| !may_have(path));
+    let foreign_paths = other
+        .fields
+        .keys()
+        .filter(|path| !may_have_field(own, path));
 
     let mut removed = Vec::new();
     for field in foreign_paths.filter_map(|path| path.strip_prefix("config.")) {
@@ -135,4 +137,14 @@ pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -
         }
     }
     removed
+}
+
+/// The schema comes from the linter, which only simulates some of Kong's modules. The parts that
+/// depend on those may have any field.
+fn may_have_field(schema: &Schema, path: &str) -> bool {
+    let mut unknown_parts = schema
+        .simulated
+        .iter()
+        .map(|part| part.trim_end_matches('*'));
+    schema.fields.contains_key(path) || unknown_parts.any(|part| path.starts_with(part))
 }

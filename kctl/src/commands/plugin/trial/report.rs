@@ -1,4 +1,7 @@
-//! The result of a trial, as `-o json` prints it. Pure.
+//! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it. Pure.
+//!
+//! The *stand-in* is kctl's imitation of Kong, for a machine without one. `intended` has the
+//! effects that the user allows with `--accept`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,14 +95,14 @@ impl Report {
         report.warn_of_needs(&run.background);
 
         for (index, request) in plan.requests.iter().enumerate() {
-            let Some(exchange) = run.exchanges.get(&index).and_then(|all| all.first()) else {
+            let Some(exchange) = run.exchanges_of(index).first() else {
                 report.add_unsent(request, intended);
                 continue;
             };
             let mut request_report = RequestReport::new(request, exchange, release, intended);
             if kong.is_stand_in && !release.loaded.package.runtime().is_lua() {
                 for problem in &mut request_report.problems {
-                    NEEDS_REAL_KONG.clone_into(&mut problem.hint);
+                    problem.hint = NEEDS_REAL_KONG.into();
                 }
             }
             report.add_problems(&request_report.problems);
@@ -117,12 +120,14 @@ impl Report {
         }
     }
 
+    /// Warns of what the plugin asked for and the temporary Kong lacks, such as the network.
     fn warn_of_needs(&mut self, calls: &[Call]) {
         let needs = calls.iter().filter_map(|call| call.need);
         self.warnings.extend(needs.map(verdict::describe_need));
     }
 
-    /// A run ends early after a hang, or when its time is over.
+    /// Reports a request that was not sent, after a hang or at the time limit. That is only a
+    /// warning if an earlier problem explains it, or if the user accepts a slow plugin.
     fn add_unsent(&mut self, request: &Request, intended: IntendedEffects) {
         let message = format!("{} was not sent, because the run ended early", request.head);
         if self.problems.is_empty() && !intended.slower {

@@ -1,4 +1,5 @@
-//! Puts the releases of a trial where Kong can load them, and translates Kong's paths back.
+//! *Stages* the releases of `kctl plugin try`: writes them to a temporary directory from which Kong
+//! can load them. It also translates the paths in Kong's messages back to the author's files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -50,12 +51,13 @@ impl<'a> Staged<'a> {
         &self.loaded.package.plugin
     }
 
-    /// `variables` are for the servers of plugins in Go.
+    /// What Kong loads to run the plugin with `config`. `variables` are for plugins in Go.
     pub fn setup(&self, config: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
         let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
         // The rehearsal starts the servers itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
-        if !self.packages.iter().copied().any(may_use_bundled_plugins) {
+        let needs_bundled = self.packages.iter().copied().any(may_use_bundled_plugins);
+        if !needs_bundled {
             let names = Vec::from_iter(self.packages.iter().map(|package| package.plugin.as_str()));
             settings.insert("plugins".into(), names.join(","));
         }
@@ -128,6 +130,8 @@ fn may_use_bundled_plugins(package: &Package) -> bool {
 
     let own_modules = format!("kong.plugins.{}.", package.plugin);
     let has_sign = |code: &[u8]| {
+        // Nearly every plugin requires its own modules and the types of schemas. These are no
+        // signs.
         let code = String::from_utf8_lossy(code)
             .replace(&own_modules, "")
             .replace("kong.db.schema", "");

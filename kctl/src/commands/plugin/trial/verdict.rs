@@ -1,4 +1,8 @@
-//! Decides what fails a trial, and what the author can do next. Pure.
+//! Decides what makes `kctl plugin try` fail, and what the author can do next. Pure.
+//!
+//! A request is a *probe* if the author gave it with `--probe`; otherwise kctl has generated it. A
+//! *need* is something that the plugin asked for and that the temporary Kong lacks, such as the
+//! network. `intended` has the effects that the author allows with `--accept`.
 
 use kctl_kong::logs::kong_messages;
 use kctl_kong::phrases;
@@ -74,10 +78,15 @@ pub fn check_answer(
 
 fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
     let head = &request.head;
-    let is_accepted = intended.rejections && head.status.is_none() && (400..500).contains(&status);
+    let expects_certain_status = head.status.is_some();
+    let is_accepted =
+        intended.rejections && (400..500).contains(&status) && !expects_certain_status;
     let message = match request.origin {
         Origin::Probe if is_accepted => return None,
-        Origin::Probe => head.check(status).err()?,
+        Origin::Probe => match head.check(status) {
+            Ok(_) => return None,
+            Err(message) => message,
+        },
         // These have no credentials, so a plugin may well deny them.
         Origin::Generated(_) if status < 500 => return None,
         Origin::Generated(_) => format!("{head} got status {status}"),
@@ -150,6 +159,7 @@ fn strip_loader_prefixes(mut reason: &str) -> &str {
     reason.trim_end_matches(':')
 }
 
+/// A hint that lists the top-level fields of the plugin's `config`.
 fn suggest_fields(release: &Staged<'_>) -> String {
     const COMMAND: &str = "kctl plugin try … FIELD=VALUE";
 

@@ -39,16 +39,16 @@ impl Watcher {
     /// Returns once files have changed, and have then stayed the same for a moment. An editor
     /// saves in several steps.
     pub async fn wait_for_edit(&mut self) {
-        while !self.poll().await {}
+        while !self.has_changed_after_pause().await {}
         for _ in 0..MAX_SETTLING_POLLS {
-            if !self.poll().await {
+            if !self.has_changed_after_pause().await {
                 return;
             }
         }
     }
 
     /// Whether any file has changed since the last call.
-    async fn poll(&mut self) -> bool {
+    async fn has_changed_after_pause(&mut self) -> bool {
         tokio::time::sleep(POLL_INTERVAL).await;
         let former = self.stamp;
         self.stamp = stamp(list_files(&self.roots));

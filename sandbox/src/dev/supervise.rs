@@ -142,13 +142,16 @@ pub async fn run(
 /// The executables of the *keepers*, which supervise the servers of plugins in Go. They outlive
 /// Kong and the agent, so they have to be stopped separately.
 fn keepers(plan: &Plan) -> Vec<PathBuf> {
-    let homes = plan
-        .nodes
-        .iter()
-        .flat_map(|node| fs::read_dir(node.lua_dir.join("run")))
-        .flatten()
-        .flatten();
-    homes.map(|home| home.path().join("kctl-keeper")).collect()
+    let mut executables = Vec::new();
+    for node in &plan.nodes {
+        let Ok(server_dirs) = fs::read_dir(node.lua_dir.join("run")) else {
+            continue;
+        };
+        for server_dir in server_dirs.flatten() {
+            executables.push(server_dir.path().join("kctl-keeper"));
+        }
+    }
+    executables
 }
 
 /// Creates the tables in the new database of a real Kong.

@@ -32,6 +32,7 @@ struct AccessLog {
 }
 
 impl AccessLog {
+    /// `arguments` are those of one `access_log`: the file, the format's name, and options.
     fn open(prefix: &Path, arguments: &[String], declared: &Declarations) -> Option<Self> {
         let name = arguments
             .first()
@@ -54,17 +55,20 @@ impl AccessLog {
         })
     }
 
-    /// Returns the time after which to flush, if this line is the first in the buffer.
+    /// Buffers or writes the request's line. If it is the first in the buffer, returns the delay
+    /// after which the caller must flush.
     fn append(&mut self, request: &LoggedRequest) -> Option<Duration> {
         let line = self.format.render(request);
         if self.buffer.len() + line.len() > self.buffer_size {
             self.flush();
         }
         self.buffer.extend(&line);
+        // A line that does not fit is written at once. In an unbuffered log, no line fits.
         if line.len() > self.buffer_size {
             self.flush();
         }
-        if self.buffer.len() == line.len() {
+        let is_first_in_buffer = self.buffer.len() == line.len();
+        if is_first_in_buffer {
             self.flush_after
         } else {
             None

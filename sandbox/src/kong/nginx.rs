@@ -61,8 +61,9 @@ pub fn command(prefix: &Path) -> Command {
 pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let prefix = args.iter().skip_while(|arg| *arg != "-p").nth(1);
+    let is_test = args.iter().any(|arg| arg == "-t");
     let message = match prefix.map(PathBuf::from) {
-        Some(prefix) if args.iter().any(|arg| arg == "-t") => {
+        Some(prefix) if is_test => {
             match cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf)) {
                 Ok(()) => return ExitCode::SUCCESS,
                 Err(message) => message,

@@ -295,27 +295,36 @@ impl Node {
         if self.shared.is_draining() {
             return Err("draining".to_owned());
         }
-        let (routers, iterators) = self.shared.builds();
         if self.store().is_database() {
-            if !self.store().is_reachable() {
-                return Err("failed to connect to database".to_owned());
-            }
-            if routers == 0 {
-                return Err("router builds not yet complete".to_owned());
-            }
-            if iterators == 0 {
-                return Err("plugins iterator build not yet complete".to_owned());
-            }
-            return Ok(());
+            self.check_ready_with_database()
+        } else {
+            self.check_ready_without_database()
         }
+    }
 
-        // Without a database, every worker must have built its router and its iterator.
+    fn check_ready_with_database(&self) -> Result<(), String> {
+        let (routers, iterators) = self.shared.builds();
+        if !self.store().is_reachable() {
+            return Err("failed to connect to database".to_owned());
+        }
+        if routers == 0 {
+            return Err("router builds not yet complete".to_owned());
+        }
+        if iterators == 0 {
+            return Err("plugins iterator build not yet complete".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Without a database, every worker must have built its router and its iterator.
+    fn check_ready_without_database(&self) -> Result<(), String> {
+        let (routers, iterators) = self.shared.builds();
         let workers = self.workers as u64;
-        if self
+        let has_config = self
             .store()
             .read()
-            .map_or(true, |data| data.hash == EMPTY_HASH)
-        {
+            .is_ok_and(|data| data.hash != EMPTY_HASH);
+        if !has_config {
             return Err("no configuration available (empty configuration present)".to_owned());
         }
         if routers < workers {

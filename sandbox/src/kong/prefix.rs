@@ -192,25 +192,39 @@ http {{
     )
 }
 
-/// Renders Kong's own `log_format`, and the arguments of the proxy's `access_log`.
-fn render_proxy_log(conf: &Conf) -> (String, String) {
+/// The parts of the nginx configuration that declare the proxy's access log.
+struct ProxyLog {
+    /// Kong's own `log_format` directive; empty before Kong 3.5.
+    format: String,
+    /// The arguments of `access_log`.
+    arguments: String,
+}
+
+fn render_proxy_log(conf: &Conf) -> ProxyLog {
     let mut arguments = conf.text("proxy_access_log").to_owned();
     if !version::since(3, 5, 0) {
-        return (String::new(), arguments);
+        return ProxyLog {
+            format: String::new(),
+            arguments,
+        };
     }
-    if arguments != "off" && !arguments.contains(char::is_whitespace) {
+    let names_format = arguments.contains(char::is_whitespace);
+    if arguments != "off" && !names_format {
         arguments += " kong_log_format";
     }
     let format = format!(
         "log_format kong_log_format '{} '\n    'kong_request_id: \"$kong_request_id\"';\n",
         access_log::COMBINED
     );
-    (format, arguments)
+    ProxyLog { format, arguments }
 }
 
 /// Renders `nginx-kong.conf`, the content of the `http` block.
 fn render_http_conf(conf: &Conf) -> String {
-    let (log_format, proxy_log) = render_proxy_log(conf);
+    let ProxyLog {
+        format: log_format,
+        arguments: proxy_log,
+    } = render_proxy_log(conf);
     let prometheus_dict = if conf.has_plugin("prometheus") {
         "lua_shared_dict prometheus_metrics 5m;\n"
     } else {

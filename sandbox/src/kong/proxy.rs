@@ -58,14 +58,18 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest)
     // Set if the upstream switches protocols, as for a websocket.
     let mut upgrade = None;
     let response = if request.has_exited() {
-        request.plugin_response()
+        match request.plugin_response() {
+            Some(response) => response,
+            // The plugin has thrown instead of answering.
+            None => answer_with_error(&request, 500, "An unexpected error occurred"),
+        }
     } else {
         match upstream::send(incoming, route_match.as_ref(), &request).await {
             Ok((response, tunnel)) => {
                 upgrade = tunnel;
                 logged.upstream_status = Some(response.status().as_u16());
                 request.store_response(&response);
-                Some(response)
+                response
             }
             Err(failure) => {
                 // The other failures happen before nginx tries an upstream.
@@ -76,9 +80,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest)
                     log::write("error", &format!("*5 {message}{}", request.log_context()));
                 }
                 request.mark_upstream_failure();
-                let response = error_response(failure.status, failure.message, &request.id());
-                request.store_response(&response);
-                Some(response)
+                answer_with_error(&request, failure.status, failure.message)
             }
         }
     };
@@ -88,6 +90,13 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest)
         tunnel.start(node);
     }
     reply
+}
+
+/// Builds Kong's own error response, and stores it where the later phases of plugins see it.
+fn answer_with_error(request: &LuaRequest, status: u16, message: &str) -> Response {
+    let response = error_response(status, message, &request.id());
+    request.store_response(&response);
+    response
 }
 
 /// Runs the `rewrite` and `access` phases of every plugin that applies to the request.
@@ -102,18 +111,8 @@ async fn run_request_phases(node: &Node, request: &LuaRequest) -> Result<(), Str
     }
 }
 
-/// Runs `header_filter`, `body_filter` and `log`. `response` is `None` if a plugin has thrown.
-async fn run_response_phases(
-    node: &Rc<Node>,
-    request: &LuaRequest,
-    response: Option<Response>,
-) -> Reply {
-    let response = response.unwrap_or_else(|| {
-        let response = error_response(500, "An unexpected error occurred", &request.id());
-        request.store_response(&response);
-        response
-    });
-
+/// Runs `header_filter`, `body_filter` and `log`.
+async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Response) -> Reply {
     match node
         .engine
         .call::<Option<String>>("header_filter", request.table())

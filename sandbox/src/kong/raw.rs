@@ -199,9 +199,11 @@ impl Title {
         let stat = files
             .into_iter()
             .find_map(|file| std::fs::read_to_string(file).ok())?;
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let fields: Vec<&str> = after_name.split_whitespace().collect();
         // Fields are numbered from 1 in proc(5) and the first one after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
+        // The addresses at which the arguments and the environment begin and end.
         let start = field(48)?;
         let arg_end = field(49)?;
         let env_start = field(50)?;

@@ -36,15 +36,17 @@ impl Version {
         if rest.is_empty() {
             return Some(NEWEST);
         }
-        let mut parts = rest.strip_prefix('-')?.split('.').map(str::parse);
-        let major = parts.next()?.ok()?;
-        let minor = parts.next()?.ok()?;
-        let patch = parts.next().unwrap_or(Ok(0)).ok()?;
-        let build = parts.next().transpose().ok()?;
-        if parts.next().is_some() {
-            return None;
+        let numbers = rest
+            .strip_prefix('-')?
+            .split('.')
+            .map(|number| number.parse().ok())
+            .collect::<Option<Vec<u16>>>()?;
+        match numbers[..] {
+            [major, minor] => Some(Self::new(major, minor, 0, None)),
+            [major, minor, patch] => Some(Self::new(major, minor, patch, None)),
+            [major, minor, patch, build] => Some(Self::new(major, minor, patch, Some(build))),
+            _ => None,
         }
-        Some(Self::new(major, minor, patch, build))
     }
 
     /// As `MMMmmmppp`, which Kong's PDK calls the version number.

@@ -15,6 +15,7 @@ pub struct Declarations {
     pub formats: BTreeMap<String, Vec<String>>,
     /// The arguments of each `access_log` of the server `kong`, if that exists.
     pub proxy_logs: Option<Vec<Vec<String>>>,
+    /// The blocks around the statement that is being read, the innermost last.
     open_blocks: Vec<Block>,
 }
 
@@ -69,7 +70,7 @@ fn read_statement(chars: &mut impl Iterator<Item = char>) -> Option<(Vec<String>
     let mut word = String::new();
     loop {
         match chars.next()? {
-            '#' if word.is_empty() => while chars.next()? != '\n' {},
+            '#' if word.is_empty() => skip_comment(chars),
             quote @ ('\'' | '"') if word.is_empty() => words.push(read_quoted(chars, quote)?),
             end if end.is_whitespace() || ";{}".contains(end) => {
                 if !word.is_empty() {
@@ -82,6 +83,10 @@ fn read_statement(chars: &mut impl Iterator<Item = char>) -> Option<(Vec<String>
             other => word.push(other),
         }
     }
+}
+
+fn skip_comment(chars: &mut impl Iterator<Item = char>) {
+    while chars.next().is_some_and(|c| c != '\n') {}
 }
 
 fn read_quoted(chars: &mut impl Iterator<Item = char>, quote: char) -> Option<String> {

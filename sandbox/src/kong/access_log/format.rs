@@ -101,8 +101,10 @@ impl Format {
         let mut parts = self.text.split('$');
         let mut line = Vec::from(parts.next().unwrap_or_default());
         for part in parts {
+            // Each part is the name of a variable, followed by literal text.
             let literal = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
-            match request.read_variable(&part[..part.len() - literal.len()]) {
+            let variable = &part[..part.len() - literal.len()];
+            match request.read_variable(variable) {
                 Some(value) => self.escape.append(&value, &mut line),
                 None if self.escape == Escape::Default => line.push(b'-'),
                 None => {}

@@ -88,8 +88,8 @@ fn start(words: &[String]) -> Result<&'static str, String> {
     Ok("Started")
 }
 
-/// Makes the master read the configuration file again. nginx.conf stays as it was written at the
-/// start.
+/// Makes the master read the configuration file again. Since Kong 0.6, nginx.conf stays as it was
+/// written at the start.
 fn reload(words: &[String]) -> Result<&'static str, String> {
     let (conf, nginx_conf) = read_config(&config_path(words))?;
     if prefix::running_master(&conf.prefix()).is_none() {

@@ -11,6 +11,12 @@ use kctl_net::tls::write_private;
 
 use super::{Conf, grammar};
 
+/// The paths of a server's certificates, and those of their keys in the same order.
+struct CertificateFiles {
+    certs: Vec<String>,
+    keys: Vec<String>,
+}
+
 impl Conf {
     /// The settings for the certificates and the keys of `proxy`, `admin` or `status`.
     pub fn certificate_settings(server: &str) -> [String; 2] {
@@ -31,13 +37,13 @@ impl Conf {
             }
 
             let [cert_setting, key_setting] = Self::certificate_settings(server);
-            let (certs, keys) = if self.text(&cert_setting).is_empty() {
+            let CertificateFiles { certs, keys } = if self.text(&cert_setting).is_empty() {
                 self.generate_defaults(&cert_setting, &key_setting)?
             } else {
-                (
-                    self.store_as_files(&cert_setting, server, "crt")?,
-                    self.store_as_files(&key_setting, server, "key")?,
-                )
+                CertificateFiles {
+                    certs: self.store_as_files(&cert_setting, server, "crt")?,
+                    keys: self.store_as_files(&key_setting, server, "key")?,
+                }
             };
             conf.values.insert(cert_setting, certs.join(","));
             conf.values.insert(key_setting, keys.join(","));
@@ -46,12 +52,12 @@ impl Conf {
     }
 
     /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here
-    /// both use ECDSA. Returns the paths of the certificates, and those of their keys.
+    /// both use ECDSA.
     fn generate_defaults(
         &self,
         cert_setting: &str,
         key_setting: &str,
-    ) -> io::Result<(Vec<String>, Vec<String>)> {
+    ) -> io::Result<CertificateFiles> {
         let mut cert_paths = Vec::new();
         let mut key_paths = Vec::new();
         for suffix in ["default", "default_ecdsa"] {
@@ -68,7 +74,10 @@ impl Conf {
             cert_paths.push(cert_path.to_owned());
             key_paths.push(key_path.to_owned());
         }
-        Ok((cert_paths, key_paths))
+        Ok(CertificateFiles {
+            certs: cert_paths,
+            keys: key_paths,
+        })
     }
 
     /// Returns a path for each item of a setting. An item is a path already, or PEM (possibly in

@@ -142,9 +142,9 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
         return Err(ParseError::invalid(errors, root));
     }
 
-    let errors = tree.find_conflicts().map_err(ParseError::thrown)?;
-    if !errors.is_empty() {
-        return Err(ParseError::invalid(errors, tree.with_ids(root)));
+    let conflicts = tree.find_conflicts().map_err(ParseError::thrown)?;
+    if !conflicts.is_empty() {
+        return Err(ParseError::invalid(conflicts, tree.with_ids(root)));
     }
 
     let mut data = Data {

@@ -2,6 +2,9 @@
 //!
 //! For each poll of a data plane, it exports the configuration from the database, checks that the
 //! data plane has compatible plugins, and records the result for `/clustering/data-planes`.
+//!
+//! A poll carries a [`Hello`]: the data plane's identity, its plugins, and the hash of its
+//! configuration. Log lines copy those of a real Kong, including its Lua positions.
 
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -93,13 +93,7 @@ impl Cycle {
             .get("nginx_main_worker_shutdown_timeout")
             .and_then(parse_duration);
 
-        // The host is the Rust state behind the Lua VM's `ngx` and `kong` modules.
-        let host = Rc::new(Host::new(
-            conf.clone(),
-            node_id.to_owned(),
-            Phase::Init,
-            None,
-        ));
+        let host = Rc::new(new_init_host(&conf, node_id));
         // During init, `ngx.worker.id()` is 0 at a start, and nil at a reload.
         if trigger == Trigger::Start {
             host.worker_id.set(Some(0));
@@ -138,9 +132,15 @@ impl Cycle {
     }
 }
 
+/// Creates the *host*, the Rust state behind a Lua VM's `ngx` and `kong` modules.
+fn new_init_host(conf: &Conf, node_id: &str) -> Host {
+    let file_to_parse = None;
+    Host::new(conf.clone(), node_id.to_owned(), Phase::Init, file_to_parse)
+}
+
 /// The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
 fn init_stream_subsystem(conf: &Conf, node_id: &str, search: &SearchPaths) -> Result<(), String> {
-    let host = Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None);
+    let host = new_init_host(conf, node_id);
     let engine = Engine::new(Rc::new(host), search).map_err(|error| error.to_string())?;
     engine
         .lua()

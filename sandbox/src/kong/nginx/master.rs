@@ -44,14 +44,18 @@ struct Master<'a> {
     children: BTreeMap<i32, Child>,
     /// When the older worker sets are to start draining.
     drain_old_workers_at: Option<Instant>,
-    /// Set by QUIT or TERM: nothing is respawned any more.
-    stopping: Option<Stop>,
+    state: State,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stop {
-    /// When the remaining workers get SIGKILL. `None` if they may finish their requests.
-    kill_at: Option<Instant>,
+enum State {
+    Serving,
+    /// The workers have got TERM. Those that remain at `kill_at` get KILL.
+    Terminating {
+        kill_at: Instant,
+    },
+    /// The workers have got QUIT or KILL, and may take any time to exit.
+    AwaitingExits,
 }
 
 /// Serves until told to stop; returns when the last worker is gone.
@@ -71,7 +75,7 @@ pub fn run(
         worker_set: 1,
         children: BTreeMap::new(),
         drain_old_workers_at: None,
-        stopping: None,
+        state: State::Serving,
     };
     master.spawn_all();
     while !master.has_stopped() {
@@ -88,13 +92,20 @@ pub fn run(
 }
 
 impl Master<'_> {
+    fn is_serving(&self) -> bool {
+        matches!(self.state, State::Serving)
+    }
+
     fn has_stopped(&self) -> bool {
-        self.stopping.is_some() && self.children.is_empty()
+        !self.is_serving() && self.children.is_empty()
     }
 
     /// How long the master may wait for a signal before its next deadline.
     fn timeout(&self) -> Duration {
-        let kill_at = self.stopping.and_then(|stop| stop.kill_at);
+        let kill_at = match self.state {
+            State::Terminating { kill_at } => Some(kill_at),
+            State::Serving | State::AwaitingExits => None,
+        };
         let next = [self.drain_old_workers_at, kill_at]
             .into_iter()
             .flatten()
@@ -112,7 +123,7 @@ impl Master<'_> {
                     "notice",
                     &format!("signal 1 (SIGHUP) received from {sender}, reconfiguring"),
                 );
-                if self.stopping.is_none() {
+                if self.is_serving() {
                     self.reconfigure();
                 }
             }
@@ -129,9 +140,9 @@ impl Master<'_> {
                         signal.number
                     ),
                 );
-                self.stopping = Some(Stop {
-                    kill_at: Some(Instant::now() + KILL_AFTER),
-                });
+                self.state = State::Terminating {
+                    kill_at: Instant::now() + KILL_AFTER,
+                };
                 self.signal_workers(Signal::TERM, |_| true);
             }
             SIGQUIT => {
@@ -139,7 +150,7 @@ impl Master<'_> {
                     "notice",
                     &format!("signal 3 (SIGQUIT) received from {sender}, shutting down"),
                 );
-                self.stopping = Some(Stop { kill_at: None });
+                self.state = State::AwaitingExits;
                 self.cycle.listeners.clear();
                 self.signal_workers(Signal::QUIT, |_| true);
             }
@@ -161,10 +172,10 @@ impl Master<'_> {
             let worker_set = self.worker_set;
             self.signal_workers(Signal::QUIT, |child| child.worker_set < worker_set);
         }
-        if let Some(Stop { kill_at: Some(at) }) = self.stopping
-            && at <= now
+        if let State::Terminating { kill_at } = self.state
+            && kill_at <= now
         {
-            self.stopping = Some(Stop { kill_at: None });
+            self.state = State::AwaitingExits;
             self.signal_workers(Signal::KILL, |_| true);
         }
     }
@@ -289,7 +300,7 @@ impl Master<'_> {
             }
             if let Some(child) = self.children.remove(&pid)
                 && child.worker_set == self.worker_set
-                && self.stopping.is_none()
+                && self.is_serving()
             {
                 self.spawn(child.number);
             }

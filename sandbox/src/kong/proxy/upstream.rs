@@ -1,4 +1,6 @@
 //! Forwards a request to its service, with the changes that plugins made and Kong's headers.
+//!
+//! This is part of the *stand-in*, kctl's imitation of Kong.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -139,6 +141,7 @@ pub async fn send(
     );
     let port = override_or("port", service["port"].as_u64().unwrap_or(80).to_string());
     let query = override_or("query", request.text("query"));
+    // A plugin can direct the request to a Unix socket by setting the address to `unix:PATH`.
     let unix_socket = overrides
         .values
         .get("ip")
@@ -341,6 +344,19 @@ fn add_forwarding_headers(
     }
 }
 
+/// A body that sends one dot at once, and another every second.
+fn endless_body() -> Body {
+    fn dot() -> Result<Bytes, std::convert::Infallible> {
+        Ok(Bytes::from_static(b"."))
+    }
+    let first = futures_util::stream::once(async { dot() });
+    let later = futures_util::stream::repeat(()).then(|()| async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        dot()
+    });
+    Body::from_stream(first.chain(later))
+}
+
 /// Answers a request to [`DELAY_HOST`].
 async fn respond_after_delay(query: &str) -> Response {
     let delay = query
@@ -348,15 +364,7 @@ async fn respond_after_delay(query: &str) -> Response {
         .find_map(|pair| pair.strip_prefix("delay="))
         .unwrap_or("0");
     let body = if delay == "forever" {
-        let ticks = futures_util::stream::unfold((), |()| async {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            Some((
-                Ok::<_, std::convert::Infallible>(Bytes::from_static(b".")),
-                (),
-            ))
-        });
-        let first = futures_util::stream::once(async { Ok(Bytes::from_static(b".")) });
-        Body::from_stream(first.chain(ticks))
+        endless_body()
     } else {
         let seconds = delay
             .parse::<f64>()

@@ -1,5 +1,7 @@
 //! The Rust functions that the stand-in's Lua code calls during `Kong.init` and
 //! `kong config parse`.
+//!
+//! The *stand-in* is kctl's imitation of Kong. [`Host`] is the Rust state behind one Lua VM.
 
 use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::{Value, json};
@@ -13,9 +15,11 @@ use crate::kong::lua::{Host, Refusal, complete, json};
 /// Lua's convention for a result: `true`, or `nil` and a message.
 type LuaStatus = (Option<bool>, Option<String>);
 
-/// A [`LuaStatus`], and whether Kong throws the error instead of returning it.
+/// Lua's `ok, err, is_thrown`: a [`LuaStatus`], and whether Kong throws the error instead of
+/// returning it.
 type ParseStatus = (Option<bool>, Option<String>, bool);
 
+const LUA_OK: LuaStatus = (Some(true), None);
 const PARSE_OK: ParseStatus = (Some(true), None, false);
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
@@ -47,9 +51,9 @@ fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
 
 fn connect_database(host: &Host) -> LuaStatus {
     if host.store.is_database() && !host.store.is_reachable() {
-        return (None, Some(UNREACHABLE.to_owned()));
+        return lua_failure(UNREACHABLE.to_owned());
     }
-    (Some(true), None)
+    LUA_OK
 }
 
 fn has_new_migrations(host: &Host) -> Result<bool> {
@@ -64,8 +68,8 @@ fn has_new_migrations(host: &Host) -> Result<bool> {
 fn check_plugins_in_use(host: &Host) -> Result<LuaStatus> {
     let data = host.store.read().map_err(mlua::Error::external)?;
     match data.in_use_but_not_enabled(&host.conf.loaded_plugins()) {
-        Some(error) => Ok((None, Some(error))),
-        None => Ok((Some(true), None)),
+        Some(error) => Ok(lua_failure(error)),
+        None => Ok(LUA_OK),
     }
 }
 
@@ -108,6 +112,10 @@ fn load_declarative(lua: &Lua, host: &Host) -> ParseStatus {
         }
         Err(error) => parse_failure(*error),
     }
+}
+
+fn lua_failure(message: String) -> LuaStatus {
+    (None, Some(message))
 }
 
 fn parse_failure(error: ParseError) -> ParseStatus {

@@ -1,4 +1,7 @@
 //! The Rust functions that give the stand-in's Lua code its clock, log, timers and identity.
+//!
+//! The *stand-in* is kctl's imitation of Kong. Each function gets the Lua VM, the *host* (the Rust
+//! state behind that VM), and its arguments from Lua.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -91,9 +94,10 @@ fn register_identity(module: &HostModule<'_>) -> Result<()> {
 /// What nginx appends to a log line about a request.
 pub fn request_log_context(request: &Table) -> String {
     let get = |key: &str| request.get::<String>(key).unwrap_or_default();
-    let query = Some(get("query"))
-        .filter(|query| !query.is_empty())
-        .map(|query| format!("?{query}"));
+    let uri = match get("query").as_str() {
+        "" => get("path"),
+        query => format!("{}?{query}", get("path")),
+    };
     let referrer = request
         .get::<Table>("headers")
         .and_then(|headers| headers.get::<String>("referer"));
@@ -105,7 +109,7 @@ pub fn request_log_context(request: &Table) -> String {
          request_id: \"{}\"",
         get("client_ip"),
         get("method"),
-        get("path") + &query.unwrap_or_default(),
+        uri,
         get("authority"),
         get("request_id")
     )

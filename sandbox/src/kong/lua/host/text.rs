@@ -70,7 +70,10 @@ fn substitute(
     // For `replacen`, 0 means no limit.
     let limit = if all { 0 } else { 1 };
     let result = regex.replacen(&subject, limit, replacer).into_owned();
-    failure.map_or(Ok((result, count)), Err)
+    match failure {
+        Some(error) => Err(error),
+        None => Ok((result, count)),
+    }
 }
 
 /// Compiles a pattern with the option letters of `ngx.re`, or takes it from the cache.

@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use kctl_sandbox::dev::ports;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, KctlOutput, kctl_binary};
 use crate::process::signal;
-use crate::raft_members::Members;
 use crate::wait::{record_observation, until};
 
 /// A process that is killed when this is dropped.
@@ -103,7 +103,7 @@ pub struct MemberFile {
 impl MemberFile {
     /// Writes the file into `root`, with unused ports. `extra_toml` has further top-level keys.
     pub fn write(root: &Path, id: u64, scheme: &str, extra_toml: &str) -> Self {
-        let addresses = Members::free_addresses(3);
+        let addresses = free_addresses(3);
         let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let path = root.join(format!("member-{id}.toml"));
         let data_dir = root.join(format!("data-{id}"));
@@ -188,4 +188,13 @@ impl Workstation {
             (output.code == 0).then_some(())
         });
     }
+}
+
+/// Unused loopback addresses, reserved for this test.
+pub fn free_addresses(count: usize) -> Vec<String> {
+    ports::reserve(count)
+        .unwrap()
+        .into_iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect()
 }

@@ -56,7 +56,15 @@ pub fn raise_open_files() -> u64 {
             ..limits
         },
     );
-    kctl_control_plane::entry::raise_open_files();
+
+    let hard_limit = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: hard_limit,
+            maximum: hard_limit,
+        },
+    );
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 

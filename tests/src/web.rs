@@ -27,7 +27,7 @@ fn split_url(url: &str) -> (&str, &str) {
 
 /// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body
 /// comes without framing.
-pub(crate) async fn open(
+pub async fn open(
     dialer: &Dialer,
     token: Option<&str>,
     method: &str,
@@ -99,7 +99,7 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-pub(crate) fn read_admin_token(dir: &Path) -> String {
+pub fn read_admin_token(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("admin-token")).unwrap()
 }
 

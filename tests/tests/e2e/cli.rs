@@ -9,11 +9,9 @@ mod usage;
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::plugins;
 use kctl_tests::process::wait_for_exit;
+use kctl_tests::{exit_code, plugins};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 /// Runs kctl without a context and without a reachable server.
 fn kctl_offline(args: &[&str]) -> KctlOutput {

@@ -2,7 +2,6 @@
 //! current; the modules test the pages, the local proxy and the API.
 
 mod browser;
-mod fleet;
 mod proxy;
 mod rest;
 

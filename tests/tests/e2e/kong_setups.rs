@@ -15,15 +15,12 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::kong_nodes::{
-    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, str_field,
-    use_on_route, wait_until_served,
+    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, stop_kong,
+    str_field, use_on_route, wait_until_served,
 };
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 #[test]
 fn a_node_without_an_admin_api_works_with_the_others() {

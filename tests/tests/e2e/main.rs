@@ -1,14 +1,13 @@
-//! The tests that run real processes. They are one executable, because each would link the whole
-//! product again.
+//! The black-box tests: they start real processes, and use them only from outside. They link
+//! neither member nor agent, so an edit there does not compile them again. A test that needs the
+//! code of these belongs in `tests/inside`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-mod agent;
 mod cli;
 mod crate_layers;
 mod dashboard;
 mod faults;
-mod fixtures;
 mod kong_setups;
 mod members;
 mod nodes;

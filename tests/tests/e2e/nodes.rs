@@ -14,12 +14,10 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, kill, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 fn id(node: &Value) -> String {
     node["id"].as_str().unwrap().to_owned()

@@ -11,13 +11,11 @@ mod plans;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 /// A cluster with a service, routes `r0` to `r9`, and the plugin `golden` on every node.
 fn start_cluster() -> Cluster {

@@ -11,11 +11,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
 
 fn install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> KctlOutput {
     cluster.kctl(

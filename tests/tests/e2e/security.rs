@@ -1,5 +1,4 @@
-//! Authentication, roles, signed plugins, and the rights of a node's users (docs/security.md).
+//! Signed plugins, and the rights of a node's users (docs/security.md).
 
-mod access;
 mod signatures;
 mod trust;

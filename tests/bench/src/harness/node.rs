@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kctl_tests::raft_members::Members;
+use kctl_tests::daemon::free_addresses;
 use procfs::process::Process;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -76,7 +76,7 @@ impl Node {
     pub async fn start(bin: &Path) -> Self {
         let temp = super::create_temp_dir("kctl-bench-");
         let kong = RecordingKong::new(bin, temp.path().join("bin"), temp.path().join("p"));
-        let addresses = Members::free_addresses(3);
+        let addresses = free_addresses(3);
         let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let text = format!(
             "prefix = {}\n\

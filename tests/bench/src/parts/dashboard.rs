@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kctl_inside_tests::fleet::agents::Agents;
+use kctl_inside_tests::fleet::members::Members;
 use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use kctl_tests::fleet::agents::Agents;
-use kctl_tests::fleet::members::Members;
 use kctl_tests::plugins;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::sync::watch;

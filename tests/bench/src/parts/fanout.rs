@@ -7,9 +7,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kctl_inside_tests::fleet::agents::{Agents, Download};
+use kctl_inside_tests::fleet::members::Members;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load};
-use kctl_tests::fleet::agents::{Agents, Download};
-use kctl_tests::fleet::members::Members;
 use kctl_tests::resources::ChildGuard;
 
 use crate::harness;

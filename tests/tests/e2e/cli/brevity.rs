@@ -1,10 +1,9 @@
 //! The output for people stays short with many plugins and long errors.
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::output::assert_contains;
 use kctl_tests::plugins;
 use serde_json::json;
-
-use crate::fixtures::output::assert_contains;
 
 /// Returns both streams as kctl wrote them, after checking their size.
 #[track_caller]

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
-
-use crate::fixtures::exit_code;
+use kctl_tests::exit_code;
 
 fn kctl_conf(args: &[&str], conf: &Path) -> KctlOutput {
     let conf = ["--conf", conf.to_str().unwrap()];

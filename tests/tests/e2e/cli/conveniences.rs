@@ -3,10 +3,9 @@
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 
 use super::assert_error;
-use crate::fixtures::exit_code;
 
 const NO_COMPLETIONS: [&str; 0] = [];
 

@@ -4,9 +4,8 @@ use std::process::Command;
 
 use kctl_shared::codes;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::exit_code;
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary())

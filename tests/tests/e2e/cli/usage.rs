@@ -1,10 +1,9 @@
 //! Help through a pipe, and commands that a new user guesses.
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::plugins;
+use kctl_tests::{exit_code, plugins};
 
 use super::{assert_error, kctl_offline};
-use crate::fixtures::exit_code;
 
 #[test]
 fn the_help_begins_with_three_commands() {

@@ -4,9 +4,7 @@ use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node_in;
 use kctl_tests::kong_nodes::{stop_kong, str_field};
-use kctl_tests::{plugins, until};
-
-use crate::fixtures::exit_code;
+use kctl_tests::{exit_code, plugins, until};
 
 #[test]
 fn a_busy_group_hides_no_operation_of_another() {

@@ -10,9 +10,7 @@ use std::fs;
 use std::time::Instant;
 
 use kctl_tests::network_cluster::{Encryption, MEMBERS, NODES, NetworkCluster, WORKSTATION};
-use kctl_tests::{plugins, until};
-
-use crate::fixtures::exit_code;
+use kctl_tests::{exit_code, plugins, until};
 
 const REMOVE_PLUGIN: &[&str] = &[
     "plugin",

@@ -6,10 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use kctl_tests::cluster::{Cluster, kctl_binary, request};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::output::wait_for_status;
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::output::wait_for_status;
 
 const VERSION: &str = "3.9.1.2";
 /// A plugin that only Kong Enterprise bundles.

@@ -14,13 +14,11 @@ use kctl_tests::kong_nodes::{
     install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, str_field,
     use_on_route, wait_until_served,
 };
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::kill;
 use kctl_tests::relay::Relay;
-use kctl_tests::{go, plugins, until};
+use kctl_tests::{exit_code, go, plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::{assert_contains, wait_for_status};
 
 /// Where the control plane listens for data planes. It serves no clients, so it can reuse the
 /// node's proxy address.

@@ -7,10 +7,8 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, kctl_binary};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::{plugins, skip, until};
+use kctl_tests::{exit_code, plugins, skip, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
 
 /// Lua code that works on Kong 3.4, but not on 3.9, where the module has moved.
 const REQUIRE_OLD_MODULE: &str = "require 'kong.tracing.propagation'";

@@ -16,11 +16,10 @@ use std::time::Duration;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::go::{EXPECTED_STATUSES, guard_route, probe_statuses, wait_until_guarded};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
 use kctl_tests::{plugins, skip, until};
 use serde_json::Value;
-
-use crate::fixtures::output::assert_contains;
 
 struct NodeWithServer {
     cluster: Cluster,

@@ -5,9 +5,8 @@ use std::fs;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::output::wait_for_status;
 use kctl_tests::plugins;
-
-use crate::fixtures::output::wait_for_status;
 
 #[test]
 fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {

@@ -2,12 +2,9 @@
 //! record that was changed.
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::plugins;
 use kctl_tests::process::kill;
-use kctl_tests::until;
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 /// The end of a member's hash chain.
 #[derive(Clone, PartialEq)]

@@ -7,12 +7,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, MemberFile};
-use kctl_tests::plugins;
 use kctl_tests::process::{kill, stop};
-use kctl_tests::until;
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 /// The member's entry in `kctl cluster members`.
 fn member(cluster: &Cluster, id: u64) -> Option<Value> {

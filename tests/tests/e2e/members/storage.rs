@@ -9,12 +9,11 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, prepend};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::kong_nodes::str_field;
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::{kill, stop};
 use kctl_tests::small_filesystem::SmallFilesystem;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::output::{assert_contains, wait_for_status};
 
 /// Installs a release of `geo` that contains the text `key-of-VERSION`.
 fn install(cluster: &Cluster, version: &str) {

@@ -11,10 +11,8 @@ use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::{agent_config, new_node};
 use kctl_tests::kong_nodes::{stop_kong, str_field};
 use kctl_tests::process::{freeze, kill};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 fn sync(config: &Path, args: &[&str]) -> KctlOutput {
     let mut command = Command::new(kctl_binary());

@@ -14,17 +14,15 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_tests::cluster::{KctlOutput, kctl_binary};
-use kctl_tests::{skip, until};
-use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::node::{Node, SCHEMA, handler};
-use crate::fixtures::output::assert_contains;
 use fixture::{
     assert_fix_heals, configure_plugin, doctor, doctor_exit_code, edit_conf, expect_first_finding,
     finding_codes, node_with_plugins, plugin_dir, prepare_and_reload, run_doctor, write_plugin,
 };
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::output::assert_contains;
+use kctl_tests::single_node::{Node, SCHEMA, handler};
+use kctl_tests::{exit_code, skip, until};
+use serde_json::{Value, json};
 
 #[test]
 fn a_healthy_node_has_no_findings_and_is_not_changed() {

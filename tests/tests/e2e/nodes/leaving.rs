@@ -8,16 +8,15 @@ use std::fs;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::extra_nodes::agent_config;
-use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::kong_nodes::{
-    restart_with_settings, str_field, use_on_route_to, wait_until_served,
+    restart_with_settings, stop_kong, str_field, use_on_route_to, wait_until_served,
 };
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::stop;
 use kctl_tests::rocks::WebServer;
 use kctl_tests::{plugins, until};
 
 use super::{has_condition, node_status};
-use crate::fixtures::output::assert_contains;
 
 /// Starts two nodes that run the plugin `used` on a route, and the route's upstream.
 ///

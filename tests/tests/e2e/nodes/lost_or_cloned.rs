@@ -6,12 +6,11 @@ use kctl_tests::cluster::{Cluster, kctl_binary};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;
 use kctl_tests::kong_nodes::{run_kong, str_field};
+use kctl_tests::output::wait_for_status;
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 
 use super::{has_condition, id, node_status, start_install};
-use crate::fixtures::exit_code;
-use crate::fixtures::output::wait_for_status;
 
 #[test]
 fn a_lost_node_is_announced_and_holds_up_no_rollback() {

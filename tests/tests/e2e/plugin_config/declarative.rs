@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::other_tools::{config_id, kctl_ok, only_config};
-use crate::fixtures::exit_code;
 
 const SHOP_YAML: &str = "_format_version: '3.0'
 services:

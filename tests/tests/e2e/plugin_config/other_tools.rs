@@ -6,12 +6,12 @@
 use std::fs;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
+use kctl_tests::exit_code;
+use kctl_tests::output::assert_contains;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{admin_url, run_on_file};
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 /// Changes Kong through its Admin API, as another tool would.
 pub fn send_to_admin_api(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value {

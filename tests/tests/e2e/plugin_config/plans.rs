@@ -4,11 +4,9 @@ use std::fs;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
-use kctl_tests::plugins;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, plugins};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 const LIMIT: &str = "{ limit = { type = 'integer', default = 5, between = { 1, 100 } } }";
 

@@ -6,10 +6,8 @@ use std::path::PathBuf;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field, use_on_route};
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 /// Installs version 1.0.0 of these plugins with one command.
 fn install(cluster: &Cluster, names: &[&str], extra_args: &[&str]) -> KctlOutput {

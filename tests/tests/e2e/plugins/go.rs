@@ -14,16 +14,14 @@ mod sources;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_host::directory_lock::LOCK_FILE;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::go::{
     self, Mode, NAME, guard_route, processes, wait_until_guarded, wrong_statuses_during,
 };
 use kctl_tests::kong_nodes::str_field;
+use kctl_tests::output::wait_for_status;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::output::wait_for_status;
 
 const KEEPER: &str = "kctl-keeper";
 /// The default version of the stand-in.
@@ -114,7 +112,7 @@ fn assert_no_trace(node: &Value, original_conf: &str) {
     let mut leftovers = files(lua_dir(node));
 
     // The running agent still holds its lock file.
-    leftovers.retain(|file| !file.ends_with(LOCK_FILE));
+    leftovers.retain(|file| !file.ends_with(".kctl-lock"));
     assert_eq!(leftovers, Vec::<PathBuf>::new());
 }
 

@@ -5,10 +5,8 @@ use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::plugins::{self, BROKEN};
 use kctl_tests::process::kill;
 use kctl_tests::small_filesystem::SmallFilesystem;
-use kctl_tests::until;
+use kctl_tests::{exit_code, until};
 use serde_json::json;
-
-use crate::fixtures::exit_code;
 
 /// Packs the files of `kong/plugins/NAME` in `dir` into a rock or a tar.gz, depending on the
 /// extension of `destination`.

@@ -6,10 +6,9 @@ use std::time::Instant;
 
 use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
+use kctl_tests::exit_code;
 use kctl_tests::plugins::{self, BROKEN, SCHEMA};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
 
 fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary())

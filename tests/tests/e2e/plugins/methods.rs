@@ -10,13 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::plugins;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::until;
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 fn install(cluster: &Cluster, path: &Path, method: &[&str]) -> KctlOutput {
     cluster.kctl(

@@ -7,10 +7,9 @@ use kctl_package::rock::write_source_rock;
 use kctl_tests::cluster::{Cluster, proxy_header};
 use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::native::{change_architecture, compile_module};
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, publish};
 use kctl_tests::{plugins, until};
-
-use crate::fixtures::output::assert_contains;
 
 /// Publishes the binary rock `fast` for this machine.
 fn publish_binary_rock(root: &Path, server: &Path) {

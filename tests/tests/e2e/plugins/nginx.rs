@@ -5,10 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
 
 const KEY: &str = "nginx_http_lua_shared_dict";
 /// The line of kong.conf that the test plugins need.

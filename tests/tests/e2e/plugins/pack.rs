@@ -5,9 +5,7 @@ use std::process::Command;
 
 use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::{plugins, skip};
-
-use crate::fixtures::exit_code;
+use kctl_tests::{exit_code, plugins, skip};
 
 fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary())

@@ -12,13 +12,10 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node_in;
 use kctl_tests::go::{self, Mode};
-use kctl_tests::kong_nodes::stop_kong;
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::{plugins, until};
+use kctl_tests::kong_nodes::{restart_with_settings, stop_kong, str_field};
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 /// Runs kctl in the test's directory.
 fn run(cluster: &Cluster, command_line: &str) -> KctlOutput {

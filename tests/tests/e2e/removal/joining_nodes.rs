@@ -7,11 +7,10 @@ use std::process::Command;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::output::assert_contains;
 
 fn start_kong(cluster: &Cluster, conf: &Path) {
     let node = &cluster.nodes()[0];

@@ -7,10 +7,8 @@
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
 
 /// Enables `plugin` on a route, through the Admin API of the first node. Returns the entity's id.
 fn use_on_route(cluster: &Cluster, plugin: &str) -> String {

@@ -2,11 +2,9 @@
 //! configurations in Kong), and `plugin undo` returns to a former version unless that is pinned.
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
 
 fn admin_url(cluster: &Cluster) -> String {
     cluster.nodes()[0]["admin"].as_str().unwrap().to_owned()

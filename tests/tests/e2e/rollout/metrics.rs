@@ -11,11 +11,10 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::kong_nodes::{str_field, use_on_route};
 use kctl_tests::process::stop;
-use kctl_tests::{plugins, skip, until};
+use kctl_tests::{exit_code, plugins, skip, until};
 use serde_json::{Value, json};
 
 use super::{install, start_install};
-use crate::fixtures::exit_code;
 
 fn scrape(cluster: &Cluster, member: &Value) -> String {
     until("the metrics", || {

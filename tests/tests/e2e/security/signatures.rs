@@ -6,10 +6,8 @@ use std::path::Path;
 use kctl_shared::signature::MAX_KEYS_OR_SIGNATURES;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::extra_nodes::agent_config;
-use kctl_tests::plugins;
 use kctl_tests::process::kill;
-
-use crate::fixtures::exit_code;
+use kctl_tests::{exit_code, plugins};
 
 /// Makes a key pair, and returns the paths of its secret key and its public key.
 fn generate_keys(cluster: &Cluster, name: &str) -> [String; 2] {

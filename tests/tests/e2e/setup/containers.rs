@@ -19,11 +19,10 @@ use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::container::Pod;
 use kctl_tests::kong_nodes::use_on_route;
+use kctl_tests::output::assert_contains;
 use kctl_tests::wait::within;
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
-
-use crate::fixtures::output::assert_contains;
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 /// A public key that has signed no plugin.

@@ -9,11 +9,10 @@ use kctl_net::tls::{Token, fingerprint};
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::daemon::{Daemon, prepend};
 use kctl_tests::extra_nodes::new_node;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, kill, signal, stop, wait_for_exit};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::output::assert_contains;
 
 /// An ephemeral node beside the permanent one of the development cluster.
 struct Machine {

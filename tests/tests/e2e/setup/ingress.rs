@@ -15,13 +15,11 @@ use controller::{
 };
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field, use_on_route, wait_until_served};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 const DELETE_PLUGIN: &str = "kubectl delete kongplugin limits -n shop";
 const DELETE_CLUSTER_PLUGIN: &str = "kubectl delete kongclusterplugin everywhere";

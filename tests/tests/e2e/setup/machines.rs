@@ -13,10 +13,9 @@ use kctl_net::tls::Token;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::machines::Machines;
 use kctl_tests::machines::Source::{Archive, CargoInstall};
+use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::Value;
-
-use crate::fixtures::output::assert_contains;
 
 const INIT_FIRST_MEMBER: &str = "kctl cluster init --address 10.99.0.1";
 const MEMBER: &str = "kctl-control-plane";

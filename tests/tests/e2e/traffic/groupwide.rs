@@ -6,11 +6,10 @@
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{attach, restart_with_settings, wait_until_served};
-use kctl_tests::plugins;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, plugins};
 
 use super::{LiveRoute, PLUGIN, access_phase, install, start_clients, until_all_answer};
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 /// Code that misbehaves for certain values of the configuration field `header`.
 const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute \

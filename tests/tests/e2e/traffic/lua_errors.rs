@@ -12,12 +12,11 @@ use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::{
     attach, restart_with_settings, str_field, use_on_route, wait_until_served,
 };
-use kctl_tests::{plugins, until};
+use kctl_tests::output::{assert_contains, wait_for_status};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
 use super::{find_problem, install, reload_counts, start_clients};
-use crate::fixtures::exit_code;
-use crate::fixtures::output::{assert_contains, wait_for_status};
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 /// The error that [`THROWS`] causes.

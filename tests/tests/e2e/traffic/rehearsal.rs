@@ -8,13 +8,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::go::{self, Mode};
 use kctl_tests::kong_nodes::str_field;
-use kctl_tests::plugins;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, plugins};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use super::reload_counts;
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 /// An auth plugin that also reports to a collector and writes a file.
 const HANDLER: &str = r#"local Handler = { PRIORITY = 1000, VERSION = "RELEASE" }

@@ -10,14 +10,13 @@ use std::fs;
 use kctl_tests::cluster::{KctlOutput, request};
 use kctl_tests::container::Pod;
 use kctl_tests::kong_nodes::{restart_with_settings, str_field, wait_until_served};
-use kctl_tests::until;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, until};
 use serde_json::json;
 
 use super::{
     LiveRoute, access_phase, find_problem, install, reload_counts, start_clients, until_all_answer,
 };
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 const FAILS: &str = "kong.log.err('no backend for ', \
     kong.request.get_query_arg('key')) return kong.response.exit(500)";

@@ -11,13 +11,12 @@ use std::fs;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header};
 use kctl_tests::kong_nodes::use_on_route;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
 use super::{LiveRoute, PLUGIN, access_phase, find_problem, install};
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 fn undo(cluster: &Cluster) -> KctlOutput {
     cluster.kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--timeout", "100s"])

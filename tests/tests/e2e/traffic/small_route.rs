@@ -13,13 +13,13 @@ use std::time::Duration;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, get};
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings, str_field};
+use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::json;
 
 use super::groupwide::{adopt_config, set_header};
 use super::releases::assert_rolled_back;
 use super::{LiveRoute, PLUGIN, access_phase, install, reload_counts};
-use crate::fixtures::output::assert_contains;
 
 const CHECKS_KEY: &str = "if kong.request.get_query_arg('key') == 'wrong' then \
     return kong.response.exit(401) end \

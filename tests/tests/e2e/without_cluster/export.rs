@@ -13,10 +13,9 @@ use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::container::Pod;
 use kctl_tests::kong_nodes::{attach, use_on_route};
 use kctl_tests::local_kong::path_with_kong;
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, write_files};
 use kctl_tests::{plugins, until};
-
-use crate::fixtures::output::assert_contains;
 
 /// Runs `kctl plugin export` in `dir`, with a strict umask. It looks for Kong in `search_path`.
 fn export(dir: &Path, search_path: &str, line: &str) -> KctlOutput {

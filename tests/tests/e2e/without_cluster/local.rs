@@ -15,12 +15,10 @@ use kctl_tests::kong_nodes::{
     restart_with_settings, run_kong, str_field, use_on_route, wait_until_served,
 };
 use kctl_tests::local_kong::{LocalKong, listening_ports, path_with_kong};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{signal, stop};
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
-
-use crate::fixtures::exit_code;
-use crate::fixtures::output::assert_contains;
 
 const RESPONDS_200: &str = "function Handler:access() return kong.response.exit(200) end";
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";

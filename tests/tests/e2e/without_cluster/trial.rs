@@ -5,10 +5,9 @@ use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::local_kong::path_with_kong;
+use kctl_tests::output::assert_contains;
 use kctl_tests::plugins;
 use serde_json::{Value, json};
-
-use crate::fixtures::output::assert_contains;
 
 const GUARD: &str = "function Handler:access(conf)
   kong.log.debug('checking\\27[0m')
@@ -21,7 +20,7 @@ fn try_plugin(source: &Path, args: &[&str]) -> KctlOutput {
     command.args(["plugin", "try"]).arg(source).args(args);
     command.env("KCTL_CONFIG", "/dev/null");
     if let Ok(kong) = std::env::var("KCTL_TEST_KONG") {
-        command.env("PATH", path_with_kong(&json!({"kong": kong})));
+        command.env("PATH", path_with_kong(&kong));
     }
     command.output().unwrap().into()
 }

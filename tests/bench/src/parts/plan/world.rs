@@ -12,13 +12,13 @@ use kctl_control_plane::state::operation::{
     Operation, OperationKind, Phase, Policy, StepKind, Verdict,
 };
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
+use kctl_inside_tests::fleet::agents::{ready_kong, verified_statuses};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
-use kctl_tests::fleet::agents::{ready_kong, verified_statuses};
 
 use super::START_TIME;
 use crate::harness::figures::millis;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::daemon::free_addresses;
 use kctl_tests::kong_nodes::{run_kong, stop_kong};
 use kctl_tests::local_kong::path_with_kong;
-use kctl_tests::raft_members::Members;
 use serde_json::{Value, json};
 
 use crate::harness::figures::median;
@@ -72,7 +72,7 @@ fn time_start(node: &Value, prefix: &Path, source: &Path) -> f64 {
          plugins = bundled,{}\n\
          lua_package_path = {}/?.lua;;\n",
         prefix.display(),
-        Members::free_addresses(1)[0],
+        free_addresses(1)[0],
         plugin::NAME,
         source.display()
     );

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use kctl_inside_tests::fleet::members::TIMEOUTS;
 use kctl_net::connection::Io;
 use kctl_net::network::{Dialer, IoFuture, Listener, Network, Tcp, dialer};
 use kctl_net::tls::{Authority, provider};
-use kctl_tests::fleet::members::TIMEOUTS;
-use kctl_tests::raft_members::Members;
+use kctl_tests::daemon::free_addresses;
 use kctl_tests::resources::ChildGuard;
 use kctl_tests::wait::until_async;
 use rustls::pki_types::pem::PemObject as _;
@@ -52,9 +52,9 @@ impl Etcd {
         let [cert, key, ca] =
             certificates::write(&certificates::issue(&authority, "member/1"), dir);
 
-        let client_addresses = Members::free_addresses(MEMBERS);
-        let peer_addresses = Members::free_addresses(MEMBERS);
-        let http_addresses = Members::free_addresses(MEMBERS);
+        let client_addresses = free_addresses(MEMBERS);
+        let peer_addresses = free_addresses(MEMBERS);
+        let http_addresses = free_addresses(MEMBERS);
         let cluster = (0..MEMBERS)
             .map(|n| format!("m{n}=https://{}", peer_addresses[n]))
             .collect::<Vec<_>>()

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
+use kctl_tests::exit_code::{FINDINGS, IN_PROGRESS, OPERATION_FAILED, SUCCESS};
 use kctl_tests::go::{self, NAME};
 use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::until;
@@ -20,7 +21,6 @@ use super::model::{ApplyFile, Flaw, Model, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
-use crate::fixtures::exit_code::{FINDINGS, IN_PROGRESS, OPERATION_FAILED, SUCCESS};
 
 /// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
@@ -284,7 +284,7 @@ impl User {
         self.command_lines.push(format!("kctl {}", args.join(" ")));
         let mut command = self.gateway.cluster().command(&args);
         if let Ok(kong) = std::env::var("KCTL_TEST_KONG") {
-            command.env("PATH", path_with_kong(&json!({"kong": kong})));
+            command.env("PATH", path_with_kong(&kong));
         }
         self.output += &KctlOutput::from(command.output().unwrap()).ok();
     }

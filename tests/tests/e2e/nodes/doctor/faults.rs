@@ -9,17 +9,16 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::chown;
 
+use kctl_tests::output::assert_contains;
+use kctl_tests::single_node::{SCHEMA, handler};
 use kctl_tests::small_filesystem::SmallFilesystem;
-use kctl_tests::{skip, until};
+use kctl_tests::{exit_code, skip, until};
 use serde_json::json;
 
 use super::fixture::{
     assert_fix_heals, configure_plugin, doctor, doctor_exit_code, edit_conf, expect_first_finding,
     finding_codes, node_with_plugins, plugin_dir, prepare_and_reload, run_doctor, write_plugin,
 };
-use crate::fixtures::exit_code;
-use crate::fixtures::node::{SCHEMA, handler};
-use crate::fixtures::output::assert_contains;
 
 /// An arbitrary user other than root.
 const KONG_USER: u32 = 4321;
@@ -381,7 +380,7 @@ fn a_plugin_that_throws_is_reported_until_its_workers_are_replaced() {
 
     let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
     until("a request to fail", || {
-        (crate::fixtures::node::get(&proxy).ok()?.0 == 500).then_some(())
+        (kctl_tests::single_node::get(&proxy).ok()?.0 == 500).then_some(())
     });
 
     let finding = expect_first_finding(&node, "PLUGIN_THROWS").to_string();

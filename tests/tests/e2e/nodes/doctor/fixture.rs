@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::exit_code;
+use kctl_tests::single_node::{Node, SCHEMA, handler};
 use serde_json::{Value, json};
-
-use crate::fixtures::exit_code;
-use crate::fixtures::node::{Node, SCHEMA, handler};
 
 /// A node that is not started, with the line `directive` in its kong.conf and the files of
 /// `plugins` in its Lua path.

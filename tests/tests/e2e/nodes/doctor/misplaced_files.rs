@@ -5,16 +5,15 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kctl_tests::until;
+use kctl_tests::output::assert_contains;
+use kctl_tests::single_node::{Node, SCHEMA, handler};
+use kctl_tests::{exit_code, until};
 use serde_json::Value;
 
 use super::fixture::{
     doctor, doctor_exit_code, edit_conf, expect_first_finding, finding_codes, node_with_plugins,
     plugin_dir, prepare_and_reload,
 };
-use crate::fixtures::exit_code;
-use crate::fixtures::node::{Node, SCHEMA, handler};
-use crate::fixtures::output::assert_contains;
 
 /// All findings on a healthy node whose Kong was never started.
 const NEVER_STARTED: [&str; 2] = ["KONG_DOWN", "NOT_PREPARED"];

@@ -1,10 +1,10 @@
 //! The doctor's notes on the access log.
 
+use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::json;
 
 use super::fixture::{doctor, edit_conf, node_with_plugins, prepare_and_reload};
-use crate::fixtures::output::assert_contains;
 
 #[test]
 fn the_settings_of_a_note_cure_the_access_log() {

@@ -4,10 +4,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use kctl_tests::exit_code;
+use kctl_tests::output::assert_contains;
+use kctl_tests::single_node::{Node, SCHEMA};
+
 use super::fixture::{doctor, finding_codes, run_doctor};
-use crate::fixtures::exit_code;
-use crate::fixtures::node::{Node, SCHEMA};
-use crate::fixtures::output::assert_contains;
 
 const OLD_HANDLER: &str = "local Base = require \"kong.plugins.base_plugin\"\n\
     local H = Base:extend()\n\

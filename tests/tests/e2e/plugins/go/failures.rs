@@ -11,6 +11,7 @@ use kctl_tests::go::{
     wrong_statuses_during,
 };
 use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
+use kctl_tests::output::wait_for_status;
 use kctl_tests::process::{kill, wait_for_exit};
 use kctl_tests::until;
 use serde_json::Value;
@@ -19,7 +20,6 @@ use super::{
     KEEPER, NEWEST_KONG, ServerPids, conf, files, install, lua_dir, start_guarded_cluster,
     wait_for_single_server,
 };
-use crate::fixtures::output::wait_for_status;
 
 const MIB: u64 = 1 << 20;
 

@@ -15,6 +15,7 @@ use kctl_tests::go::{
 };
 use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::stop;
 use kctl_tests::until;
 use serde_json::Value;
@@ -23,7 +24,6 @@ use super::{
     NEWEST_KONG, assert_no_trace, assert_nothing_runs, conf, install, start_cluster,
     start_guarded_cluster, wait_for_single_server,
 };
-use crate::fixtures::output::{assert_contains, wait_for_status};
 
 pub(super) fn read_environment(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/environ")).unwrap()

@@ -18,6 +18,7 @@ use kctl_tests::go::{
 };
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::local_kong::LocalKong;
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{State, freeze, signal, state, wait_for_exit};
 use kctl_tests::wait::deadline;
 use kctl_tests::{plugins, until};
@@ -25,7 +26,6 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{NEWEST_KONG, conf, install, lua_dir, start_guarded_cluster, wait_for_single_server};
-use crate::fixtures::output::assert_contains;
 
 /// A request whose head is not complete yet. It keeps its worker over a reload, and reaches the
 /// plugin only at its end.

@@ -5,12 +5,12 @@ use std::fs;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::Value;
 
 use super::node_setups::{install_with_replace, read_environment, set_up_by_hand_with};
 use super::{NEWEST_KONG, conf, install, start_cluster, wait_for_single_server};
-use crate::fixtures::output::assert_contains;
 
 /// The arguments after `-kong-prefix DIRECTORY`.
 fn read_args(node: &Value) -> Vec<String> {

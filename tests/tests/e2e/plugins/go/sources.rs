@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-
 use std::path::Path;
 
 use kctl_shared::spec::DUMP_FILE;
@@ -13,11 +12,11 @@ use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::kong_nodes::str_field;
 use kctl_tests::native::change_architecture;
+use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::Value;
 
 use super::{NEWEST_KONG, conf, install, start_cluster};
-use crate::fixtures::output::assert_contains;
 
 /// The largest executable that kctl accepts.
 const MAX_EXECUTABLE_BYTES: u64 = 128 << 20;

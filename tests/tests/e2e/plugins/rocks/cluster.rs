@@ -6,12 +6,12 @@
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header, request};
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::TestRock;
 use kctl_tests::until;
 use serde_json::json;
 
 use super::{assert_fails_with, guard_with_libraries};
-use crate::fixtures::output::assert_contains;
 
 /// Runs a command line in the cluster's temporary directory.
 pub fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {

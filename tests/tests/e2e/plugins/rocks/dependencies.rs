@@ -5,12 +5,12 @@
 //! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_package::rock::write_source_rock;
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, publish, write_files};
 
 use super::{
     GUARD_VERSIONS, Home, assert_fails_with, guard_plugin, guard_with_libraries, middle_library,
 };
-use crate::fixtures::output::assert_contains;
 
 /// `right` needs `shared` 1.x, but the newest `left` needs 2.x. Version 1.0 of the plugin can fall
 /// back to the older `left`; version 2.0 cannot.

@@ -7,13 +7,13 @@
 
 use kctl_package::rock::{md5, write_source_rock};
 use kctl_shared::digest::Digest;
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, WebServer, publish, write_files};
 
 use super::{
     GUARD_VERSIONS, Home, assert_fails_with, bottom_library, guard_plugin, guard_with_libraries,
     middle_library,
 };
-use crate::fixtures::output::assert_contains;
 
 #[test]
 fn a_lock_reproduces_the_same_rocks_or_the_error_names_the_lock() {

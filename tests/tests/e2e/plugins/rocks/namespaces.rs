@@ -3,10 +3,10 @@
 //! A [`Home`] is a working directory whose rocks server is the folder `server`. Its
 //! `packed_versions` runs `kctl plugin pack`, and returns `PLUGIN_VERSION, MODULE VERSION, …`.
 
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, WebServer};
 
 use super::{Home, assert_fails_with};
-use crate::fixtures::output::assert_contains;
 
 /// A server on which the version of a rock shows its namespace:
 ///

@@ -2,11 +2,11 @@
 //! server has a higher version under the same name.
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, WebServer, write_files};
 
 use super::assert_fails_with;
 use super::cluster::kctl;
-use crate::fixtures::output::assert_contains;
 
 /// Runs a command line with these servers in the configuration. `http://luarocks.org` is the
 /// directory `public`.

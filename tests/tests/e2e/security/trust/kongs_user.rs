@@ -10,11 +10,11 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::output::assert_contains;
 use kctl_tests::packaged::{Master, chown_to_kong, kong_user_id, write_with_mode};
 use kctl_tests::{plugins, until};
 
 use super::{PLUGIN, ROOT_SECRET, Site, run};
-use crate::fixtures::output::assert_contains;
 
 const ROUTES: &str = "_format_version: '3.0'\nroutes:\n- {name: r, paths: [/r]}\n";
 /// Shell code for the wrapper that also logs the content of every file among its arguments.

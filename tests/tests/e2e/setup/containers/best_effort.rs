@@ -13,12 +13,12 @@ use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::container::{Container, Pod};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::kong_nodes::{str_field, use_on_route};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, signal, stop};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
 use super::{has_loaded, require_signatures, wait_for_version, write_entrypoint};
-use crate::fixtures::output::assert_contains;
 
 const BEST_EFFORT_NOTICE: &str = "--best-effort: starting with the plugins that this container has";
 

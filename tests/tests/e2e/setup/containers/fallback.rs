@@ -10,12 +10,12 @@ use std::fs;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::container::Pod;
 use kctl_tests::kong_nodes::use_on_route;
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, until};
 
 use super::best_effort::{restart_member, start_cluster, start_kong};
 use super::{has_loaded, require_signatures, wait_for_version};
-use crate::fixtures::output::{assert_contains, wait_for_status};
 
 const FALLBACK_NOTICE: &str = "starting from the fallback";
 

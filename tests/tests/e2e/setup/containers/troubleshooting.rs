@@ -10,11 +10,10 @@ use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::container::Pod;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::process::stop;
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
 use super::start_with_plugin_in_use;
-use crate::fixtures::exit_code;
 
 /// A plugin that loads on the first node, and a pod in which it misses a module.
 fn start_with_incompatible_pod() -> (Cluster, Pod) {

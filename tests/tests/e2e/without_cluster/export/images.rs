@@ -5,11 +5,11 @@ use std::path::Path;
 
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::go::{self, Mode};
+use kctl_tests::output::assert_contains;
 use kctl_tests::plugins;
 use kctl_tests::rocks::write_files;
 
 use super::{export, export_in_image, read_tree};
-use crate::fixtures::output::assert_contains;
 
 const NO_KONG: &str = "/nowhere";
 

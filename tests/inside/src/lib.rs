@@ -1,0 +1,10 @@
+//! Fixtures that run parts of a member or an agent inside the process of a test or benchmark.
+//!
+//! Every edit of the daemons compiles this crate and its tests again. So whatever needs only their
+//! executable belongs in [`kctl_tests`].
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+pub mod fleet;
+pub mod history;
+pub mod raft_members;

@@ -1,0 +1,3 @@
+//! The dashboard, with many simulated agents (docs/dashboard.md).
+
+mod fleet;

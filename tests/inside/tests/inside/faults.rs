@@ -1,0 +1,6 @@
+//! Crashes and power cuts at chosen points of the agent and of Raft, under which the invariants of
+//! ARCHITECTURE.md must hold.
+
+mod crash_points;
+mod linearizability;
+mod power_cut;

@@ -1,0 +1,4 @@
+//! Fixtures that only this executable needs.
+
+pub mod adapter;
+pub mod agent;

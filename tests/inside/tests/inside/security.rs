@@ -1,0 +1,3 @@
+//! Authentication and roles (docs/security.md).
+
+mod access;

@@ -1,0 +1,4 @@
+//! Feature levels, and the data of released builds (docs/upgrading.md).
+
+mod levels;
+mod released;

@@ -1,0 +1,232 @@
+//! Today's commands work on what a released kctl left behind: directories of `--local`, with
+//! plugins in Lua and in Go, and exports.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kctl_kong::servers::Server;
+use kctl_kong_adapter::adapter_state::AdapterState;
+use kctl_node_agent::boot_gate::fallback::Fallback;
+use kctl_node_agent::ledger::Ledger;
+use kctl_sandbox::dev::ports;
+use kctl_shared::digest::Digest;
+use kctl_shared::export::{MANIFEST, Manifest};
+use kctl_tests::cluster::{KctlOutput, kctl_binary, proxy_header};
+use kctl_tests::daemon::Workstation;
+use kctl_tests::go::{probe_statuses, processes};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::local_kong::path_with_kong;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{plugins, skip, until};
+use serde_json::{Value, json};
+
+use super::{ReleaseArchive, assert_no_field_lost};
+
+const COMMIT: &str = "32f999f";
+
+/// A recorded Kong with its directory of `--local`, as after a reboot.
+struct Machine {
+    released: ReleaseArchive,
+    dir: PathBuf,
+    node: Value,
+}
+
+impl Machine {
+    /// Starts a Kong on the folder `part` of the archive.
+    fn start(part: &str) -> Self {
+        let released = ReleaseArchive::unpack(COMMIT);
+        let dir = released.path(part);
+        // The files name the directory in which they were recorded.
+        let read_relocated = |file| {
+            let recorded = fs::read_to_string(dir.join(file)).unwrap();
+            recorded.replace(
+                &format!("/tmp/kctl-{COMMIT}"),
+                released.0.path().to_str().unwrap(),
+            )
+        };
+        for file in [
+            "kong.conf",
+            "kctl/local.toml",
+            "kctl/state/agent/kong.json",
+            "kctl/state/agent/kong_env",
+        ] {
+            fs::write(dir.join(file), read_relocated(file)).unwrap();
+        }
+
+        // The edited ledger needs a new checksum.
+        let file = "kctl/state/agent/ledger";
+        let ledger = read_relocated(file);
+        let (_checksum, body) = ledger.split_once('\n').unwrap();
+        fs::write(
+            dir.join(file),
+            format!("{}\n{body}", Digest::of(body.as_bytes())),
+        )
+        .unwrap();
+
+        // The archive has no copy of kctl.
+        for home in Server::homes(&dir.join("kctl/lua")) {
+            std::os::unix::fs::symlink(kctl_binary(), home.join("kctl-keeper")).unwrap();
+        }
+
+        let ports = ports::reserve(2).unwrap();
+        let [proxy, admin] = [0, 1].map(|n: usize| format!("127.0.0.1:{}", ports[n]));
+        let node = json!({
+            "kong": kctl_binary().with_file_name("kong"), "proxy": format!("http://{proxy}"),
+            "conf": dir.join("kong.conf"), "prefix": dir.join("prefix"),
+        });
+        restart_with_settings(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
+        Self {
+            released,
+            dir,
+            node,
+        }
+    }
+
+    #[track_caller]
+    fn kctl(&self, args: &[&str]) -> String {
+        let mut command = Command::new(kctl_binary());
+        command
+            .args(args)
+            .arg("--local")
+            .env("KCTL_LOCAL_DIR", self.dir.join("kctl"));
+        command
+            .env("PATH", path_with_kong(&self.node))
+            .env("KCTL_TEST_ETC", self.dir.join("etc"));
+        KctlOutput::from(command.output().unwrap()).ok()
+    }
+
+    #[track_caller]
+    fn until_served(&self, name: &str, version: &str) {
+        until(name, || {
+            (proxy_header(&self.node, "/r", name)? == version).then_some(())
+        });
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        run_kong(&self.node, &["stop", "-p", str_field(&self.node, "prefix")]);
+    }
+}
+
+#[test]
+fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
+    let machine = Machine::start("local");
+    machine.until_served("x-second", "0.2.0");
+    for (name, command) in [
+        ("alpha", "plugin history alpha"),
+        ("gamma", "plugin history gamma"),
+        ("configs", "config history"),
+    ] {
+        let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+        let current: Value = serde_json::from_str(&machine.kctl(&args)).unwrap();
+        assert_no_field_lost(
+            &machine.released.json(&format!("local/history-{name}.json")),
+            &current,
+            name,
+        );
+    }
+
+    // Undo the recorded removal, change of configuration and upgrade.
+    machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
+    machine.until_served("x-saved", "0.1.0");
+    machine.kctl(&["config", "undo", "--yes"]);
+    machine.until_served("x-first", "0.2.0");
+    machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
+    machine.until_served("x-first", "0.1.0");
+}
+
+#[test]
+fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
+    // The recorded plugin answers every request with this status.
+    const TEAPOT: [u16; 2] = [418; 2];
+    if !cfg!(all(target_arch = "x86_64", target_env = "gnu")) {
+        return skip("the recorded executable needs amd64 and glibc");
+    }
+
+    let machine = Machine::start("go");
+    let servers = || processes(&machine.dir, "teapot");
+    let first_server = servers()[0];
+    assert_eq!(probe_statuses(&machine.node), TEAPOT);
+    assert_contains(
+        &fs::read_to_string(format!("/proc/{first_server}/environ")).unwrap(),
+        "REALM=shop",
+    );
+
+    // Reading keeps the server, and a reload replaces it.
+    machine.kctl(&["status"]);
+    assert_eq!(servers(), [first_server]);
+    machine.kctl(&[
+        "plugin",
+        "install",
+        plugins::working(&machine.dir, "hello", "1.0.0")
+            .to_str()
+            .unwrap(),
+    ]);
+    assert!(!servers().contains(&first_server));
+    assert_eq!(probe_statuses(&machine.node), TEAPOT);
+
+    machine.kctl(&["plugin", "remove", "teapot", "--yes"]);
+    assert!(servers().is_empty());
+    machine.kctl(&["plugin", "undo", "teapot", "--yes"]);
+    until("the restored plugin", || {
+        (probe_statuses(&machine.node) == TEAPOT).then_some(())
+    });
+}
+
+#[test]
+fn the_state_of_local_agents_loses_no_field() {
+    let released = ReleaseArchive::unpack(COMMIT);
+    for part in ["local", "go"] {
+        let dir = released.path(&format!("{part}/kctl/state/agent"));
+        let ledger = fs::read_to_string(dir.join("ledger")).unwrap();
+        let (_checksum, body) = ledger.split_once('\n').unwrap();
+        assert_no_field_lost(
+            &serde_json::from_str(body).unwrap(),
+            &Ledger::peek(&dir).unwrap(),
+            part,
+        );
+
+        let adapter_state = released.json(&format!("{part}/kctl/state/agent/kong.json"));
+        assert_no_field_lost(
+            &adapter_state,
+            &serde_json::from_value::<AdapterState>(adapter_state.clone()).unwrap(),
+            part,
+        );
+    }
+}
+
+#[test]
+fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
+    let released = ReleaseArchive::unpack(COMMIT);
+    let hello = plugins::working(released.0.path(), "hello", "1.0.0");
+    for (part, plugin) in [("export", "alpha"), ("export-go", "teapot")] {
+        let dir = released.path(part);
+        let manifest = released.json(&format!("{part}/{MANIFEST}"));
+        assert_no_field_lost(
+            &manifest,
+            &serde_json::from_value::<Manifest>(manifest.clone()).unwrap(),
+            part,
+        );
+        assert!(
+            Fallback::read(&dir)
+                .unwrap()
+                .releases
+                .keys()
+                .any(|name| name.as_str() == plugin)
+        );
+
+        Workstation::default()
+            .kctl(&[
+                "plugin",
+                "export",
+                hello.to_str().unwrap(),
+                "--to",
+                dir.to_str().unwrap(),
+            ])
+            .ok();
+        assert!(dir.join("kong/plugins/hello").exists());
+        assert!(!dir.join("kong/plugins").join(plugin).exists());
+    }
+}

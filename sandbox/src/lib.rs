@@ -2,6 +2,8 @@
 //!
 //! This crate is part of the shipped `kctl` executable. The linter imports the Lua of
 //! `kong::prelude`, so a change there can change lint results.
+//!
+//! May use: `kctl-shared`, `kctl-net`.
 
 pub mod dev;
 pub mod kong;

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::kong::conf::Conf;
-use crate::kong::nginx::parse_duration;
+use crate::kong::directives::parse_duration;
 use declarations::Declarations;
 use format::Format;
 pub use format::{COMBINED, LoggedRequest};

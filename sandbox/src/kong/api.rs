@@ -20,7 +20,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
 
 use crate::kong::db::ApiError;
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::node::{AdminApi, Node};
 use crate::kong::{directives, enterprise, hybrid, log, version};
 
@@ -185,34 +185,6 @@ fn respond(answer: Answer) -> Response {
         Err(error) => (error.status, error.body),
     };
     json_response(status, &body)
-}
-
-/// A JSON response with the headers Kong adds.
-pub fn json_response(status: u16, body: &Value) -> Response {
-    let is_bodiless = matches!(status, 204 | 304);
-    let mut response = Response::new(if is_bodiless {
-        Body::empty()
-    } else {
-        Body::from(body.to_string())
-    });
-    *response.status_mut() =
-        StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let headers = response.headers_mut();
-    if !is_bodiless {
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json; charset=utf-8"),
-        );
-    }
-    if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
-        headers.insert(header::SERVER, server);
-    }
-    headers.insert("x-kong-admin-latency", HeaderValue::from_static("1"));
-    headers.insert(
-        header::ACCESS_CONTROL_ALLOW_ORIGIN,
-        HeaderValue::from_static("*"),
-    );
-    response
 }
 
 /// Logs Kong's alert about a request to a worker whose initialisation failed.

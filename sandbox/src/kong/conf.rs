@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 pub use defaults::{Kind, bundled};
 use listen::Listener;
 
-use super::{enterprise, version};
+use super::version;
 
 /// Where `kong` looks when no `-c` is given.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
@@ -340,7 +340,7 @@ fn kind(key: &str) -> Option<Kind> {
     match key {
         "custom_plugins" => return (!version::since(1, 0, 0)).then_some(Kind::List),
         "plugins" if !version::since(0, 14, 0) => return None,
-        _ if enterprise::SETTINGS.contains(&key) => {
+        _ if defaults::ENTERPRISE_SETTINGS.contains(&key) => {
             return version::is_enterprise().then_some(Kind::Text);
         }
         _ => {}

@@ -4,6 +4,7 @@
 //! would, and imitates two: `lua_shared_dict`, and an `if` that requires a request header.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::kong::conf::Conf;
 use crate::kong::template;
@@ -217,4 +218,19 @@ fn required_header(directives: &str) -> Option<(&str, &str)> {
     let (_, rest) = directives.split_once("if ($http_")?;
     let (condition, _) = rest.split_once(')')?;
     condition.split_once(" != ")
+}
+
+/// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    let unit_start = text
+        .find(|c: char| !c.is_ascii_digit())
+        .unwrap_or(text.len());
+    let number: u64 = text[..unit_start].parse().ok()?;
+    match &text[unit_start..] {
+        "ms" => Some(Duration::from_millis(number)),
+        "" | "s" => Some(Duration::from_secs(number)),
+        "m" => Some(Duration::from_secs(number * 60)),
+        "h" => Some(Duration::from_secs(number * 3600)),
+        _ => None,
+    }
 }

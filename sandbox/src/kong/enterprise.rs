@@ -8,14 +8,6 @@ use super::conf::Conf;
 use super::db::ApiError;
 use super::version;
 
-/// The settings of Kong Enterprise that the stand-in knows.
-pub const SETTINGS: [&str; 4] = [
-    "enforce_rbac",
-    "rbac_auth_header",
-    "license_data",
-    "license_path",
-];
-
 /// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring
 /// one. Any text is a licence.
 pub fn check_licence(conf: &Conf) -> Result<(), String> {

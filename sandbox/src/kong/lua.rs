@@ -9,26 +9,28 @@
 //!
 //! Request phases run as coroutines, so that `ngx.sleep` yields to Rust and blocks no worker.
 
+mod coroutine;
+mod dao;
 mod entities;
 pub mod host;
+mod host_state;
 pub mod json;
 pub mod paths;
 mod sources;
 
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
-use std::path::PathBuf;
 use std::rc::Rc;
 
-use mlua::{Function, Lua, MultiValue, Table, Thread};
-use regex::Regex;
+use mlua::{Function, Lua, Table, Thread};
 use serde_json::Value;
 
-use crate::kong::conf::{Conf, bundled};
-use crate::kong::db::{Data, Store};
+use crate::kong::conf::bundled;
+use crate::kong::db::Data;
 use crate::kong::raw;
 
-pub use entities::{EntityInput, Refusal, complete};
+pub use coroutine::{CoroutineStop, drive};
+pub use dao::{Refusal, complete};
+pub use entities::EntityInput;
+pub use host_state::{Host, Phase};
 pub use sources::{KONG_LUA, find as source};
 
 /// Runs a Lua chunk in a coroutine, and returns its error with a traceback. The `gsub` removes this
@@ -57,67 +59,6 @@ local ok, err = coroutine.resume(co)
 if not ok and not failure then failure = tostring(err) end
 return failure";
 
-/// Limits `ngx.sleep`, so that its argument fits a `Duration`.
-const MAX_SLEEP_SECS: f64 = 86_400.0;
-
-/// Where a VM runs, which decides what Kong's own interfaces answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// The command line: no datastore, no requests.
-    Cli,
-    /// The master's init_by_lua.
-    Init,
-    /// A worker.
-    Worker,
-}
-
-/// What the Lua side can read and change in its process.
-#[derive(Debug)]
-pub struct Host {
-    /// The node's configuration.
-    pub conf: Conf,
-    /// The node's datastore.
-    pub store: Store,
-    /// Id of the node, constant over reloads.
-    pub node_id: String,
-    /// Where the VM runs.
-    pub phase: Cell<Phase>,
-    /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a
-    /// reload.
-    pub worker_id: Cell<Option<u64>>,
-    /// Number of workers.
-    pub worker_count: Cell<usize>,
-    /// Whether this worker is draining.
-    pub exiting: Cell<bool>,
-    /// The declarative configuration that init has read.
-    pub declared: RefCell<Option<Data>>,
-    /// File of `kong config parse`.
-    pub parse_file: Option<PathBuf>,
-    /// Token for request debugging, set by a successful init.
-    pub debug_token: RefCell<Option<String>>,
-    regexes: RefCell<HashMap<String, Regex>>,
-}
-
-impl Host {
-    /// A host for one VM.
-    pub fn new(conf: Conf, node_id: String, phase: Phase, parse_file: Option<PathBuf>) -> Self {
-        let store = Store::new(&conf);
-        Self {
-            conf,
-            store,
-            node_id,
-            phase: Cell::new(phase),
-            worker_id: Cell::new(None),
-            worker_count: Cell::new(1),
-            exiting: Cell::new(false),
-            declared: RefCell::new(None),
-            parse_file,
-            debug_token: RefCell::new(None),
-            regexes: RefCell::new(HashMap::new()),
-        }
-    }
-}
-
 /// A VM with Kong's prelude.
 #[derive(Debug)]
 pub struct Engine {
@@ -134,19 +75,6 @@ pub struct LoadedPlugin {
     /// The handler's `VERSION`, as Kong normalises it.
     pub version: String,
     pub priority: f64,
-}
-
-/// How a coroutine of a phase stopped.
-#[derive(Debug)]
-pub enum CoroutineStop {
-    /// It ran to its end.
-    Finished(MultiValue),
-    /// It ended the request.
-    Exited,
-    /// It wants to be resumed after this many seconds.
-    Sleeping(f64),
-    /// It threw.
-    Failed(String),
 }
 
 impl Engine {
@@ -287,41 +215,4 @@ fn flatten_failure(result: mlua::Result<Option<String>>) -> Result<(), String> {
         Ok(Some(message)) => Err(message),
         Err(error) => Err(error.to_string()),
     }
-}
-
-/// Runs a coroutine to its next stop.
-pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
-    let values: MultiValue = match thread.resume(args) {
-        Ok(values) => values,
-        Err(error) => return CoroutineStop::Failed(error.to_string()),
-    };
-    if !thread.is_resumable() {
-        return CoroutineStop::Finished(values);
-    }
-
-    // The coroutine has yielded, and its first value says why.
-    let mut values = values.into_iter();
-    let reason = values
-        .next()
-        .and_then(|value| value.as_string().map(mlua::LuaString::to_string_lossy));
-    match reason.as_deref() {
-        Some("sleep") => {
-            let seconds = values
-                .next()
-                .and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)));
-            CoroutineStop::Sleeping(seconds.unwrap_or_default())
-        }
-        _ => CoroutineStop::Exited,
-    }
-}
-
-/// Runs a coroutine to its end, sleeping where it sleeps.
-pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
-    let mut stop = step(thread, args);
-    while let CoroutineStop::Sleeping(seconds) = stop {
-        let seconds = seconds.clamp(0.0, MAX_SLEEP_SECS);
-        tokio::time::sleep(std::time::Duration::from_secs_f64(seconds)).await;
-        stop = step(thread, ());
-    }
-    stop
 }

@@ -25,9 +25,6 @@ use crate::kong::{access_log, directives, log, prefix, raw, shm, version};
 use cycle::{Cycle, CycleError, Trigger};
 use worker::Worker;
 
-pub use cycle::parse_duration;
-pub use serve::{Incoming, Reply};
-
 /// Hidden first argument that makes `kong` the nginx of a prefix.
 pub const VERB: &str = "standin-nginx";
 

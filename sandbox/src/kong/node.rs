@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::kong::db::{ApiError, Data, EMPTY_HASH, Store};
 use crate::kong::log;
 use crate::kong::lua::Engine;
-use crate::kong::proxy::Router;
+use crate::kong::router::Router;
 use crate::kong::shm::SharedMemory;
 
 /// How far back Kong says that it polls after it has lost its position in the cluster events.

@@ -9,7 +9,6 @@
 //! Log lines copy those of a real Kong, including its connection numbers (`*5`) and Lua positions.
 
 mod request;
-mod router;
 mod upstream;
 
 use std::rc::Rc;
@@ -19,14 +18,12 @@ use http::header::{HeaderValue, VIA};
 use serde_json::{Value, json};
 
 use crate::kong::access_log::{self, LoggedRequest};
+use crate::kong::exchange::{Incoming, Reply, json_response};
 use crate::kong::lua::{CoroutineStop, drive};
-use crate::kong::nginx::{Incoming, Reply};
 use crate::kong::node::Node;
 use crate::kong::{log, version};
 
 pub use request::LuaRequest;
-use router::RouteMatch;
-pub use router::Router;
 
 /// Answers a request to the proxy.
 pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
@@ -183,7 +180,7 @@ fn error_response(status: u16, message: &str, request_id: &str) -> Response {
         json!(message)
     );
     // Start from an Admin API response, and exchange the headers that differ.
-    let mut response = crate::kong::api::json_response(status, &Value::Null);
+    let mut response = json_response(status, &Value::Null);
     *response.body_mut() = axum::body::Body::from(body);
     let headers = response.headers_mut();
     headers.remove("x-kong-admin-latency");

@@ -6,7 +6,7 @@ use std::time::Instant;
 use http::request::Parts;
 use jiff::{Timestamp, Zoned};
 
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::Incoming;
 
 /// nginx's predefined format.
 pub const COMBINED: &str = "$remote_addr - $remote_user [$time_local] \"$request\" $status \

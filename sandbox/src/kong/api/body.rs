@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::kong::db::ApiError;
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::Incoming;
 
 /// A decoded body.
 #[derive(Debug)]

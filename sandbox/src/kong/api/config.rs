@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 
 use super::{Answer, body, crud};
 use crate::kong::db::{ApiError, KINDS, ParseError};
+use crate::kong::exchange::Incoming;
 use crate::kong::lua::Refusal;
 use crate::kong::lua::host::parse_config;
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 use crate::kong::{encoding, version};
 

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use super::{Answer, body};
 use crate::kong::db::{ApiError, Data, PageQuery, Scope, name_field};
+use crate::kong::exchange::Incoming;
 use crate::kong::lua::{EntityInput, Refusal};
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
 /// A kind of entity.

@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use axum::response::Response;
 
+use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::lua::{CoroutineStop, drive};
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 use crate::kong::proxy::LuaRequest;
 
@@ -32,7 +32,7 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
                      server: kong_admin"
                 ),
             );
-            Some(super::json_response(
+            Some(json_response(
                 500,
                 &serde_json::json!({"message": "An unexpected error occurred"}),
             ))

@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Answer, log_context};
 use crate::kong::db::ApiError;
+use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::hostname;
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 use crate::kong::version::{simulated, since};
 use crate::kong::{log, plugin_servers};

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{Answer, body, crud};
 use crate::kong::db::{ApiError, KINDS};
+use crate::kong::exchange::Incoming;
 use crate::kong::lua::complete;
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
 fn not_found(what: &str, name: &str) -> ApiError {

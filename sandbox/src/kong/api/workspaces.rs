@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Answer;
 use crate::kong::db::ApiError;
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::Incoming;
 use crate::kong::version;
 
 const DEFAULT_ID: &str = "0dc6f45b-8f8d-40d2-a504-473544ee190b";

@@ -20,6 +20,14 @@ pub enum Kind {
 
 use Kind::{Bool, List, Number, Text};
 
+/// The settings of Kong Enterprise that the stand-in knows.
+pub const ENTERPRISE_SETTINGS: [&str; 4] = [
+    "enforce_rbac",
+    "rbac_auth_header",
+    "license_data",
+    "license_path",
+];
+
 /// Every setting that has a default.
 pub const DEFAULTS: &[(&str, Kind, &str)] = &[
     ("_debug_pg_ttl_cleanup_interval", Number, "300"),

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Hello, plugin_versions};
 use crate::kong::db::{ApiError, Data, KINDS, PageQuery};
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::Incoming;
 use crate::kong::node::Node;
 use crate::kong::{encoding, log};
 

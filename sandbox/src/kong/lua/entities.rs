@@ -3,21 +3,11 @@
 //! `dao.lua`, the stand-in's imitation of Kong's data access layer, does the work. These functions
 //! convert between JSON and Lua, and store nothing. A `kind` is a collection, such as `plugins`.
 
-use mlua::{Function, Lua, Table, Value as LuaValue};
+use mlua::Value as LuaValue;
 use serde_json::Value;
 
+use super::dao::{Refusal, convert_result, dao_function};
 use super::{Engine, json};
-
-/// Why an entity was refused.
-#[derive(Debug)]
-pub enum Refusal {
-    /// Errors by field.
-    Fields(Value),
-    /// References by name that nothing matches, by field.
-    Unresolved(Value),
-    /// The schema code itself threw.
-    Thrown(String),
-}
 
 /// The body of a request that writes an entity.
 #[derive(Debug)]
@@ -27,39 +17,6 @@ pub struct EntityInput<'a> {
     pub is_text: bool,
     /// Whether the path has the entity's name instead of its id.
     pub by_name: bool,
-}
-
-/// A function of `dao.lua`.
-fn dao_function(lua: &Lua, name: &str) -> mlua::Result<Function> {
-    let require: Function = lua.globals().get("require")?;
-    require.call::<Table>("kong.standin.dao")?.get(name)
-}
-
-/// Validates and completes an entity without a look at the datastore. `is_text` says that all
-/// values came as text.
-pub fn complete(lua: &Lua, kind: &str, value: &Value, is_text: bool) -> Result<Value, Refusal> {
-    let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_text));
-    convert_result(lua, call())
-}
-
-/// Converts what `dao.lua` returns: the entity, or else `nil`, the errors by field, and a flag if
-/// these errors are unresolved references.
-fn convert_result(
-    lua: &Lua,
-    result: mlua::Result<(LuaValue, LuaValue, Option<bool>)>,
-) -> Result<Value, Refusal> {
-    let thrown = |error: mlua::Error| Refusal::Thrown(error.to_string());
-    match result.map_err(thrown)? {
-        (LuaValue::Nil, errors, unresolved) => {
-            let errors = json::from_lua(lua, &errors).map_err(thrown)?;
-            Err(if unresolved.is_some() {
-                Refusal::Unresolved(errors)
-            } else {
-                Refusal::Fields(errors)
-            })
-        }
-        (entity, ..) => json::from_lua(lua, &entity).map_err(thrown),
-    }
 }
 
 impl Engine {

@@ -12,7 +12,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Result, Table, Value as LuaValue};
 
-use super::{Host, Phase, json};
+use super::host_state::{Host, Phase};
+use super::json;
 
 pub use init::parse_config;
 pub use process::{hostname, request_log_context};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::binds::BoundSocket;
 use crate::kong::conf::{Conf, Sources};
 use crate::kong::db::Data;
+use crate::kong::directives::parse_duration;
 use crate::kong::lua::paths::SearchPaths;
 use crate::kong::lua::{Engine, Host, Phase};
 use crate::kong::shm::{MAX_WORKERS, SharedMemory};
@@ -172,19 +173,4 @@ fn worker_count(conf: &Conf) -> usize {
         .parse()
         .unwrap_or_else(|_| cores())
         .clamp(1, MAX_WORKERS)
-}
-
-/// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    let unit_start = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let number: u64 = text[..unit_start].parse().ok()?;
-    match &text[unit_start..] {
-        "ms" => Some(Duration::from_millis(number)),
-        "" | "s" => Some(Duration::from_secs(number)),
-        "m" => Some(Duration::from_secs(number * 60)),
-        "h" => Some(Duration::from_secs(number * 3600)),
-        _ => None,
-    }
 }

@@ -7,17 +7,17 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::StatusCode;
-use http::request::Parts;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::binds::{BoundSocket, Server};
 use super::draining::{DrainingListener, Peer};
 use super::tls::Transport;
+use crate::kong::exchange::{Incoming, Reply};
 use crate::kong::node::Node;
 use crate::kong::{api, proxy};
 
@@ -25,44 +25,6 @@ use crate::kong::{api, proxy};
 const MAX_BODY: usize = 64 << 20;
 const NO_CERTIFICATE_PAGE: &str =
     "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
-
-/// One request as a node handles it.
-#[derive(Debug)]
-pub struct Incoming {
-    /// Method, target, headers, and the extensions that carry a protocol upgrade.
-    pub parts: Parts,
-    /// The whole body.
-    pub body: Bytes,
-    /// The client.
-    pub peer: SocketAddr,
-    /// The address it came to.
-    pub local: SocketAddr,
-    /// `http` or `https`.
-    pub scheme: &'static str,
-}
-
-impl Incoming {
-    /// The `Host` header, with its port; empty if absent.
-    pub fn host(&self) -> &str {
-        let host = self.parts.headers.get(http::header::HOST);
-        host.and_then(|host| host.to_str().ok()).unwrap_or_default()
-    }
-
-    /// The content type from the client; empty if absent.
-    pub fn content_type(&self) -> &str {
-        let kind = self.parts.headers.get(http::header::CONTENT_TYPE);
-        kind.and_then(|kind| kind.to_str().ok()).unwrap_or_default()
-    }
-}
-
-/// A node's reply to a request.
-#[derive(Debug)]
-pub enum Reply {
-    /// An answer.
-    Response(Response),
-    /// Close the connection without an answer.
-    Abort,
-}
 
 /// A request on its way to the node.
 #[derive(Debug)]

@@ -13,11 +13,11 @@ use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use mlua::{Lua, LuaString, Table, Value as LuaValue};
 
-use super::RouteMatch;
+use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::request_log_context;
 use crate::kong::lua::json;
-use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
+use crate::kong::router::RouteMatch;
 
 /// The Lua table of one request.
 #[derive(Debug)]

@@ -12,9 +12,10 @@ use futures_util::StreamExt;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
-use super::{LuaRequest, RouteMatch};
-use crate::kong::nginx::Incoming;
+use super::LuaRequest;
+use crate::kong::exchange::Incoming;
 use crate::kong::node::Node;
+use crate::kong::router::RouteMatch;
 
 /// The stand-in itself answers for a service with this host, so that a test of slow requests needs
 /// no upstream. `?delay=N` answers after N seconds, and `?delay=forever` streams without end.

@@ -4,7 +4,8 @@ use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::Value;
 
 use super::HostModule;
-use crate::kong::lua::{Host, json};
+use crate::kong::lua::host_state::Host;
+use crate::kong::lua::json;
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     module.define("db_select", select_by_key)?;

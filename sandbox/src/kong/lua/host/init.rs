@@ -10,7 +10,9 @@ use super::HostModule;
 use crate::kong::db::migrations::State;
 use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
-use crate::kong::lua::{Host, Refusal, complete, json};
+use crate::kong::lua::dao::{Refusal, complete};
+use crate::kong::lua::host_state::Host;
+use crate::kong::lua::json;
 
 /// Lua's convention for a result: `true`, or `nil` and a message.
 type LuaStatus = (Option<bool>, Option<String>);

@@ -10,9 +10,9 @@ use std::time::Duration;
 use mlua::{Function, Lua, Result, Table, Value as LuaValue, Variadic};
 
 use super::{HostModule, now};
-use crate::kong::directives;
-use crate::kong::log;
-use crate::kong::lua::{CoroutineStop, Phase, drive};
+use crate::kong::lua::coroutine::{CoroutineStop, drive};
+use crate::kong::lua::host_state::Phase;
+use crate::kong::{directives, log};
 
 /// Limits for the seconds that Lua passes, so that they fit a `Duration`.
 const MAX_SLEEP_SECS: f64 = 3600.0;

@@ -4,7 +4,8 @@
 use mlua::{Lua, Result, Value as LuaValue};
 
 use super::HostModule;
-use crate::kong::lua::{Host, Phase, json};
+use crate::kong::lua::host_state::{Host, Phase};
+use crate::kong::lua::json;
 use crate::kong::{log, plugin_servers, version};
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {

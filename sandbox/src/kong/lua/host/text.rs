@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::HostModule;
 use crate::kong::encoding;
-use crate::kong::lua::{Host, json};
+use crate::kong::lua::host_state::Host;
+use crate::kong::lua::json;
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     module.define("json_encode", |lua, _, value: LuaValue| {

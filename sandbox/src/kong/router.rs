@@ -6,7 +6,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::kong::db::Data;
-use crate::kong::nginx::Incoming;
+use crate::kong::exchange::Incoming;
 
 /// All routes of a node, the most specific first.
 #[derive(Debug, Default)]

@@ -1,0 +1,69 @@
+//! The state of a process that its Lua VM can read and change.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use regex::Regex;
+
+use crate::kong::conf::Conf;
+use crate::kong::db::{Data, Store};
+
+/// Where a VM runs, which decides what Kong's own interfaces answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// The command line: no datastore, no requests.
+    Cli,
+    /// The master's init_by_lua.
+    Init,
+    /// A worker.
+    Worker,
+}
+
+/// What the Lua side can read and change in its process.
+#[derive(Debug)]
+pub struct Host {
+    /// The node's configuration.
+    pub conf: Conf,
+    /// The node's datastore.
+    pub store: Store,
+    /// Id of the node, constant over reloads.
+    pub node_id: String,
+    /// Where the VM runs.
+    pub phase: Cell<Phase>,
+    /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a
+    /// reload.
+    pub worker_id: Cell<Option<u64>>,
+    /// Number of workers.
+    pub worker_count: Cell<usize>,
+    /// Whether this worker is draining.
+    pub exiting: Cell<bool>,
+    /// The declarative configuration that init has read.
+    pub declared: RefCell<Option<Data>>,
+    /// File of `kong config parse`.
+    pub parse_file: Option<PathBuf>,
+    /// Token for request debugging, set by a successful init.
+    pub debug_token: RefCell<Option<String>>,
+    /// The compiled patterns of `ngx.re`.
+    pub(super) regexes: RefCell<HashMap<String, Regex>>,
+}
+
+impl Host {
+    /// A host for one VM.
+    pub fn new(conf: Conf, node_id: String, phase: Phase, parse_file: Option<PathBuf>) -> Self {
+        let store = Store::new(&conf);
+        Self {
+            conf,
+            store,
+            node_id,
+            phase: Cell::new(phase),
+            worker_id: Cell::new(None),
+            worker_count: Cell::new(1),
+            exiting: Cell::new(false),
+            declared: RefCell::new(None),
+            parse_file,
+            debug_token: RefCell::new(None),
+            regexes: RefCell::new(HashMap::new()),
+        }
+    }
+}

@@ -208,18 +208,18 @@ impl Cluster {
     }
 
     pub fn install(&self, path: &Path) -> KctlOutput {
-        self.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes"])
+        self.install_with(path, &[])
+    }
+
+    /// Like [`Self::install`], with more flags.
+    pub fn install_with(&self, path: &Path, flags: &[&str]) -> KctlOutput {
+        let install = ["plugin", "install", path.to_str().unwrap(), "--all-nodes"];
+        self.kctl(&[&install, flags].concat())
     }
 
     /// Installs without the linter, to see how Kong itself reacts to the plugin.
     pub fn install_without_lint(&self, path: &Path) -> KctlOutput {
-        self.kctl(&[
-            "plugin",
-            "install",
-            path.to_str().unwrap(),
-            "--all-nodes",
-            "--no-lint",
-        ])
+        self.install_with(path, &["--no-lint"])
     }
 
     pub fn remove(&self, name: &str) -> KctlOutput {

@@ -324,14 +324,7 @@ fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
 
     // The same id with another release is a conflict.
     let other = plugins::working(cluster.temp(), "probe", "2.0.0");
-    let output = cluster.kctl(&[
-        "plugin",
-        "install",
-        other.to_str().unwrap(),
-        "--all-nodes",
-        "--request-id",
-        &id,
-    ]);
+    let output = cluster.install_with(&other, &["--request-id", &id]);
     assert_error(&output, exit_code::CONFLICT, "REQUEST_ID_REUSED");
 
     first["id"].as_str().unwrap().to_owned()
@@ -430,12 +423,7 @@ fn assert_failures_have_their_exit_codes(cluster: &Cluster) {
 
     let older_release = plugins::working(cluster.temp(), "probe", "0.9.0");
     assert_error(
-        &cluster.kctl(&[
-            "plugin",
-            "install",
-            older_release.to_str().unwrap(),
-            "--all-nodes",
-        ]),
+        &cluster.install(&older_release),
         exit_code::CONFLICT,
         "DOWNGRADE",
     );

@@ -61,15 +61,7 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
         .map(|m| subscribe_to_status(&cluster, m["http"].as_str().unwrap()))
         .collect();
     let path = plugins::working(cluster.temp(), "shown", "1.0.0");
-    cluster
-        .kctl(&[
-            "plugin",
-            "install",
-            path.to_str().unwrap(),
-            "--all-nodes",
-            "--detach",
-        ])
-        .ok();
+    cluster.install_with(&path, &["--detach"]).ok();
     let mut loaded_at = BTreeMap::new();
     until("Kong itself to show the plugin on both nodes", || {
         for node in cluster.nodes() {

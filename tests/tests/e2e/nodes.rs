@@ -52,13 +52,7 @@ fn weekday_in_three_days() -> &'static str {
 
 /// Starts an install on all nodes, and returns the id of its operation.
 fn start_install(cluster: &Cluster, sources: &Path) -> String {
-    let output = cluster.kctl(&[
-        "plugin",
-        "install",
-        sources.to_str().unwrap(),
-        "--all-nodes",
-        "--detach",
-    ]);
+    let output = cluster.install_with(&sources, &["--detach"]);
     assert_eq!(output.code, 0, "{output:?}");
     output.stdout.trim().to_owned()
 }

@@ -15,18 +15,8 @@ use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-fn install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> KctlOutput {
-    cluster.kctl(
-        &[
-            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-            extra_args,
-        ]
-        .concat(),
-    )
-}
-
 fn start_install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> String {
-    let output = install(cluster, path, &[extra_args, &["--detach"]].concat());
+    let output = cluster.install_with(path, &[extra_args, &["--detach"]].concat());
     assert_eq!(output.code, 0, "{output:?}");
     output.stdout.trim().to_owned()
 }
@@ -92,8 +82,7 @@ fn assert_failure_rolls_back(cluster: &Cluster) {
         .iter()
         .map(|n| cluster.footprint(n))
         .collect();
-    let output = install(
-        cluster,
+    let output = cluster.install_with(
         &plugins::broken_on_poisoned_node(cluster.temp(), "moody", "1.0.0"),
         &[&WAVES[..], &["--bake", "2s"]].concat(),
     );

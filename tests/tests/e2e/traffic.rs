@@ -24,13 +24,7 @@ const PLUGIN: &str = "moody";
 /// Installs a release of the plugin whose handler contains `code`, except in a rehearsal.
 fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
     let path = plugins::with_live_code(cluster.temp(), PLUGIN, version, code);
-    cluster.kctl(
-        &[
-            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-            flags,
-        ]
-        .concat(),
-    )
+    cluster.install_with(&path, flags)
 }
 
 /// A handler's access phase with this body.

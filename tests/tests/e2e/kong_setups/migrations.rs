@@ -39,13 +39,7 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
     cluster.kctl(&["node", "hold", "kong-2", "-m", "away"]).ok();
     let install_excusing_kong_2 = |name, migration_count| {
         let path = release(name, migration_count);
-        let output = cluster.kctl(&[
-            "plugin",
-            "install",
-            path.to_str().unwrap(),
-            "--all-nodes",
-            "--detach",
-        ]);
+        let output = cluster.install_with(&path, &["--detach"]);
         let id = output.stdout.trim();
         cluster
             .kctl(&["operation", "excuse", id, "--node", "kong-2", "-m", "away"])

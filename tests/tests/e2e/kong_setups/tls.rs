@@ -206,15 +206,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         // Without the certificate, the agent could not prove a reload, so it starts none.
         let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
         let reloads = cluster.sighup_count(&node);
-        cluster
-            .kctl(&[
-                "plugin",
-                "install",
-                plugin.to_str().unwrap(),
-                "--all-nodes",
-                "--detach",
-            ])
-            .ok();
+        cluster.install_with(&plugin, &["--detach"]).ok();
         until("the operation to name the setting", || {
             cluster
                 .newest_operation()

@@ -240,15 +240,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     stop_kong(&node);
     let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     cluster
-        .kctl(&[
-            "plugin",
-            "install",
-            path.to_str().unwrap(),
-            "--all-nodes",
-            "--detach",
-            "-o",
-            "json",
-        ])
+        .install_with(&path, &["--detach", "-o", "json"])
         .ok();
     let id = cluster.newest_operation()["id"]
         .as_str()

@@ -115,16 +115,7 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
     // From now on it is managed like any other plugin, but files that were installed by hand are
     // never deleted.
     let upgrade = plugins::working(cluster.temp(), "handmade", "2.0.0");
-    cluster
-        .kctl(&[
-            "plugin",
-            "install",
-            upgrade.to_str().unwrap(),
-            "--all-nodes",
-            "--method",
-            "store",
-        ])
-        .ok();
+    cluster.install_with(&upgrade, &["--method", "store"]).ok();
     assert_eq!(
         cluster.loaded_versions("handmade"),
         vec![Some("2.0.0".to_owned()); 2]

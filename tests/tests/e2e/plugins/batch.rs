@@ -174,13 +174,7 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     agents.iter().for_each(freeze);
     let root = cluster.temp();
     let alpha = plugins::working(root, "alpha", "1.0.0");
-    let output = cluster.kctl(&[
-        "plugin",
-        "install",
-        alpha.to_str().unwrap(),
-        "--all-nodes",
-        "--detach",
-    ]);
+    let output = cluster.install_with(&alpha, &["--detach"]);
     assert_eq!(output.code, 0, "{output:?}");
     let first_id = output.stdout.trim().to_owned();
 

@@ -223,13 +223,7 @@ fn an_install_survives_every_kill() {
             .iter()
             .map(|n| cluster.sighup_count(n))
             .collect();
-        let output = cluster.kctl(&[
-            "plugin",
-            "install",
-            path.to_str().unwrap(),
-            "--all-nodes",
-            "--detach",
-        ]);
+        let output = cluster.install_with(&path, &["--detach"]);
         assert_eq!(output.code, 0, "{output:?}");
 
         let id = output.stdout.trim().to_owned();

@@ -15,16 +15,6 @@ use kctl_tests::process::kill;
 use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
-fn install(cluster: &Cluster, path: &Path, method: &[&str]) -> KctlOutput {
-    cluster.kctl(
-        &[
-            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-            method,
-        ]
-        .concat(),
-    )
-}
-
 fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
@@ -95,19 +85,30 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
     ];
 
     for (name, method) in &methods {
-        let output = install(&cluster, &plugins::working(root, name, "1.0.0"), method);
+        let output = cluster.install_with(&plugins::working(root, name, "1.0.0"), method);
         assert_eq!(output.code, 0, "{name}: {output:?}");
-        assert_eq!(
-            cluster.loaded_versions(name),
-            vec![Some("1.0.0".to_owned()); 2],
-            "{name}"
-        );
+        assert_loaded(&cluster, name, "1.0.0");
     }
 
     assert_methods_are_shown(&cluster, &tree, &by_hand);
     assert_plugins_load_from_their_places(&cluster, &tree, &by_hand);
-    assert_upgrade_keeps_method(&cluster, &tree);
-    assert_method_can_change(&cluster);
+
+    // An upgrade without flags keeps the method, and replaces the rock in the shared tree.
+    for name in ["rocky", "shared"] {
+        cluster.install(&plugins::working(root, name, "1.1.0")).ok();
+        assert_loaded(&cluster, name, "1.1.0");
+        assert_eq!(cluster.json(&["plugin", "get", name])["method"], "luarocks");
+    }
+    let rock_list = luarocks(&tree, &["list", "--porcelain"]);
+    assert_contains(&rock_list, "\t1.1.0-1");
+    assert!(!rock_list.contains("\t1.0.0-1"), "{rock_list}");
+
+    // The same release can move to another method, which deletes the files of the former one.
+    let rocky = plugins::working(root, "rocky", "1.1.0");
+    cluster.install_with(&rocky, &["--method", "store"]).ok();
+    wait_until_private_tree_is_gone(&cluster, "rocky");
+    let repeated = cluster.install_with(&rocky, &["--method", "store"]);
+    assert_contains(&repeated.stdout, "nothing to do");
 
     // A removal deletes the files that kctl placed, and no others.
     for (name, _) in &methods {
@@ -124,19 +125,34 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
         by_hand.join("kong/plugins/manual/handler.lua").exists(),
         "files that were installed by hand must stay"
     );
+    assert_contains(&read_last_purge_summary(&cluster), "left in place");
+}
 
+/// What the newest operation, a removal, says about the step that deletes files.
+fn read_last_purge_summary(cluster: &Cluster) -> String {
     let removal = cluster.newest_operation();
-    let purge = removal["steps"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|s| s["name"] == "purge")
-        .unwrap()
-        .clone();
-    assert!(
-        purge["summary"].as_str().unwrap().contains("left in place"),
-        "{purge}"
-    );
+    let steps = removal["steps"].as_array().unwrap();
+    let purge = steps.iter().find(|step| step["name"] == "purge").unwrap();
+    purge["summary"].as_str().unwrap().to_owned()
+}
+
+/// An agent deletes a plugin's private LuaRocks tree only after its last workers have ended.
+fn wait_until_private_tree_is_gone(cluster: &Cluster, plugin: &str) {
+    for node in cluster.nodes() {
+        let tree = Path::new(node["lua_dir"].as_str().unwrap())
+            .join("luarocks")
+            .join(plugin);
+        until("the private tree to be deleted", || {
+            (!tree.exists()).then_some(())
+        });
+    }
+}
+
+/// Every node's Kong has loaded this version.
+#[track_caller]
+fn assert_loaded(cluster: &Cluster, plugin: &str, version: &str) {
+    let expected = vec![Some(version.to_owned()); cluster.nodes().len()];
+    assert_eq!(cluster.loaded_versions(plugin), expected, "{plugin}");
 }
 
 /// kctl shows each plugin's method, and as its `place` the directory from its flag, if any.
@@ -178,50 +194,6 @@ fn assert_plugins_load_from_their_places(cluster: &Cluster, tree: &Path, by_hand
         assert!(loaded_from(&node, "manual").starts_with(canonical(by_hand)));
     }
     assert!(luarocks(tree, &["list", "--porcelain"]).contains("kong-plugin-shared\t1.0.0-1"));
-}
-
-/// An upgrade keeps the method.
-fn assert_upgrade_keeps_method(cluster: &Cluster, tree: &Path) {
-    let root = cluster.temp();
-    for name in ["rocky", "shared"] {
-        let output = cluster.install(&plugins::working(root, name, "1.1.0"));
-        assert_eq!(output.code, 0, "{name}: {output:?}");
-        assert_eq!(
-            cluster.loaded_versions(name),
-            vec![Some("1.1.0".to_owned()); 2],
-            "{name}"
-        );
-        assert_eq!(cluster.json(&["plugin", "get", name])["method"], "luarocks");
-    }
-
-    let rock_list = luarocks(tree, &["list", "--porcelain"]);
-    assert!(rock_list.contains("\t1.1.0-1"), "{rock_list}");
-    assert!(!rock_list.contains("\t1.0.0-1"), "{rock_list}");
-}
-
-/// An installed release can move to another method. The files of the former method are deleted.
-fn assert_method_can_change(cluster: &Cluster) {
-    let root = cluster.temp();
-    install(
-        cluster,
-        &plugins::working(root, "rocky", "1.1.0"),
-        &["--method", "store"],
-    )
-    .ok();
-    for node in cluster.nodes() {
-        let former_dir = Path::new(node["lua_dir"].as_str().unwrap()).join("luarocks/rocky");
-        until(
-            "the former placement to be deleted after its last workers",
-            || (!former_dir.exists()).then_some(()),
-        );
-    }
-
-    let output = install(
-        cluster,
-        &plugins::working(root, "rocky", "1.1.0"),
-        &["--method", "store"],
-    );
-    assert!(output.stdout.contains("nothing to do"), "{output:?}");
 }
 
 #[test]
@@ -272,7 +244,7 @@ fn conflicting_files_and_invalid_methods_change_nothing() {
             exit_code::USAGE,
         ),
     ] {
-        let output = install(&cluster, &plugin, &method);
+        let output = cluster.install_with(&plugin, &method);
         assert_eq!(output.code, exit_status, "{method:?}: {output:?}");
         assert!(all_output(&output).contains(code), "{method:?}: {output:?}");
         assert_eq!(cluster.footprint(&node), before, "{method:?}");
@@ -316,17 +288,11 @@ fn a_mounted_config_map_is_used_in_place() {
 
     // The sources can also be a mounted ConfigMap.
     for sources in [&first, &mount] {
-        install(&cluster, sources, &method).ok();
-        assert_eq!(
-            cluster.loaded_versions("mounted"),
-            vec![Some("1.0.0".to_owned())]
-        );
+        cluster.install_with(sources, &method).ok();
+        assert_loaded(&cluster, "mounted", "1.0.0");
     }
-    install(&cluster, &publish("1.1.0"), &method).ok();
-    assert_eq!(
-        cluster.loaded_versions("mounted"),
-        vec![Some("1.1.0".to_owned())]
-    );
+    cluster.install_with(&publish("1.1.0"), &method).ok();
+    assert_loaded(&cluster, "mounted", "1.1.0");
 }
 
 #[test]
@@ -335,12 +301,12 @@ fn a_failed_upgrade_restores_the_former_release_in_a_shared_tree() {
     let root = cluster.temp();
     let tree = root.join("tree");
     let handler = tree.join("share/lua/5.1/kong/plugins/late/handler.lua");
-    install(
-        &cluster,
-        &plugins::working(root, "late", "1.0.0"),
-        &["--tree", path_str(&tree)],
-    )
-    .ok();
+    cluster
+        .install_with(
+            &plugins::working(root, "late", "1.0.0"),
+            &["--tree", path_str(&tree)],
+        )
+        .ok();
     let before = fs::read_to_string(&handler).unwrap();
     let output = cluster.install(&plugins::broken_init_worker(root, "late", "2.0.0"));
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
@@ -349,10 +315,7 @@ fn a_failed_upgrade_restores_the_former_release_in_a_shared_tree() {
         "{output:?}"
     );
     assert_eq!(fs::read_to_string(&handler).unwrap(), before);
-    assert_eq!(
-        cluster.loaded_versions("late"),
-        vec![Some("1.0.0".to_owned())]
-    );
+    assert_loaded(&cluster, "late", "1.0.0");
 
     let rock_list = luarocks(&tree, &["list", "--porcelain"]);
     assert!(rock_list.contains("\t1.0.0-1"), "{rock_list}");
@@ -390,20 +353,14 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         ],
         &|| claim.exists(),
     );
-    assert_eq!(
-        cluster.loaded_versions("tough"),
-        vec![Some("1.0.0".to_owned())]
-    );
+    assert_loaded(&cluster, "tough", "1.0.0");
 
     let second = plugins::working(root, "tough", "2.0.0");
     let is_claimed = |version: &str| fs::read_to_string(&claim).is_ok_and(|c| c.contains(version));
     run_and_kill_agent(&["plugin", "install", path_str(&second)], &|| {
         is_claimed("2.0.0")
     });
-    assert_eq!(
-        cluster.loaded_versions("tough"),
-        vec![Some("2.0.0".to_owned())]
-    );
+    assert_loaded(&cluster, "tough", "2.0.0");
     assert_contains(
         &fs::read_to_string(dir.join("handler.lua")).unwrap(),
         "2.0.0",
@@ -448,12 +405,12 @@ fn files_stay_while_another_plugin_requires_them() {
     }
 
     // `beta` requires a module of `alpha`.
-    install(
-        &cluster,
-        &plugins::working(root, "alpha", "1.0.0"),
-        &["--tree", path_str(&tree)],
-    )
-    .ok();
+    cluster
+        .install_with(
+            &plugins::working(root, "alpha", "1.0.0"),
+            &["--tree", path_str(&tree)],
+        )
+        .ok();
     let beta = plugins::working(root, "beta", "1.0.0");
     let handler = beta.join("kong/plugins/beta/handler.lua");
     let source = fs::read_to_string(&handler).unwrap();
@@ -533,17 +490,10 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
         ("gamma", vec!["--tree", path_str(&tree)]),
     ] {
         let plugin = write_dependent_plugin(root, name, "1.0.0");
-        let output = install(
-            &cluster,
-            &plugin,
-            &[&[path_str(&module_v1)], &method[..]].concat(),
-        );
+        let output =
+            cluster.install_with(&plugin, &[&[path_str(&module_v1)], &method[..]].concat());
         assert_eq!(output.code, 0, "{name}: {output:?}");
-        assert_eq!(
-            cluster.loaded_versions(name),
-            vec![Some("1.0.0".to_owned())],
-            "{name}"
-        );
+        assert_loaded(&cluster, name, "1.0.0");
         assert_eq!(
             cluster.json(&["plugin", "get", name])["modules"][0]["path"],
             "resty/foo.lua"
@@ -556,8 +506,7 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
 
     // The same module with other content would also change the other plugins, so it is rejected.
     let before = cluster.footprint(&node);
-    let output = install(
-        &cluster,
+    let output = cluster.install_with(
         &write_dependent_plugin(root, "delta", "1.0.0"),
         &[path_str(&module_v2)],
     );
@@ -573,12 +522,12 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
     }
 
     // Now only one plugin has the module, so it can bring another version of it.
-    install(
-        &cluster,
-        &write_dependent_plugin(root, "gamma", "2.0.0"),
-        &[path_str(&module_v2)],
-    )
-    .ok();
+    cluster
+        .install_with(
+            &write_dependent_plugin(root, "gamma", "2.0.0"),
+            &[path_str(&module_v2)],
+        )
+        .ok();
     assert_eq!(
         fs::read_to_string(tree.join("share/lua/5.1/resty/foo.lua")).unwrap(),
         "return 2"

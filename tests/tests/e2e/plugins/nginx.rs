@@ -14,16 +14,6 @@ const SETTING: &str = "nginx_http_lua_shared_dict = my_cache 10m";
 /// The kctl.toml with which a plugin declares that need.
 const DECLARATION: &str = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
 
-fn install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> KctlOutput {
-    cluster.kctl(
-        &[
-            &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-            extra_args,
-        ]
-        .concat(),
-    )
-}
-
 fn conf(node: &Value) -> String {
     fs::read_to_string(node["conf"].as_str().unwrap()).unwrap()
 }
@@ -60,7 +50,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
 
     // Without the flag kctl only names the setting. The install fails with Kong's error and leaves
     // nothing behind.
-    let output = install(&cluster, &needy, &[]);
+    let output = cluster.install_with(&needy, &[]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(output.stderr.contains(SETTING), "{output:?}");
     assert!(output.stderr.contains("--set-nginx"), "{output:?}");
@@ -74,7 +64,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     let nodes = cluster.nodes();
     let user_conf = format!("{}{KEY} = mine 1m\n", before[0]);
     fs::write(nodes[0]["conf"].as_str().unwrap(), &user_conf).unwrap();
-    install(&cluster, &needy, &["--set-nginx"]).ok();
+    cluster.install_with(&needy, &["--set-nginx"]).ok();
     assert_eq!(
         cluster.loaded_versions("needy"),
         vec![Some("1.0.0".to_owned()); 2]
@@ -102,7 +92,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
 
     // An upgrade inherits `--set-nginx` from the installed release.
     let newer = plugins::with_shared_dict(root, "needy", "1.1.0", "my_cache", Some(DECLARATION));
-    install(&cluster, &newer, &[]).ok();
+    cluster.install_with(&newer, &[]).ok();
     assert_eq!(
         cluster.loaded_versions("needy"),
         vec![Some("1.1.0".to_owned()); 2]
@@ -126,11 +116,11 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
 fn install_plugins_with_same_dictionary(cluster: &Cluster, root: &Path) {
     let second_plugin =
         plugins::with_shared_dict(root, "also", "1.0.0", "my_cache", Some(DECLARATION));
-    install(cluster, &second_plugin, &["--set-nginx"]).ok();
+    cluster.install_with(&second_plugin, &["--set-nginx"]).ok();
     let confs_before = confs(cluster);
     let clash = DECLARATION.replace("10m", "20m");
     let clash = plugins::with_shared_dict(root, "clash", "1.0.0", "my_cache", Some(&clash));
-    let output = install(cluster, &clash, &["--set-nginx"]);
+    let output = cluster.install_with(&clash, &["--set-nginx"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         format!("{}{}", output.stdout, output.stderr).contains("NGINX_CONFLICT"),
@@ -158,7 +148,7 @@ fn assert_failed_upgrade_leaves_no_setting(cluster: &Cluster, root: &Path) {
     let declaration = format!("{DECLARATION}nginx_http_etag = \"off\"\n");
     let broken = plugins::broken_init_worker(root, "needy", "1.2.0");
     fs::write(broken.join("kong/plugins/needy/kctl.toml"), declaration).unwrap();
-    let output = install(cluster, &broken, &["--no-lint"]);
+    let output = cluster.install_with(&broken, &["--no-lint"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         confs(cluster)
@@ -182,14 +172,14 @@ fn nginx_settings_of_the_user_are_never_changed() {
     let needy = plugins::with_shared_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
 
     // A dictionary that the user defined is enough, without the flag.
-    install(&cluster, &needy, &[]).ok();
+    cluster.install_with(&needy, &[]).ok();
     assert_eq!(
         cluster.loaded_versions("needy"),
         vec![Some("1.0.0".to_owned())]
     );
-    install(&cluster, &needy, &["--set-nginx"]).ok();
+    cluster.install_with(&needy, &["--set-nginx"]).ok();
     assert_eq!(shared_dict_lines(&node), [SETTING]);
-    let output = install(&cluster, &needy, &["--set-nginx"]);
+    let output = cluster.install_with(&needy, &["--set-nginx"]);
     assert!(output.stdout.contains("nothing to do"), "{output:?}");
     cluster.remove("needy").ok();
     assert_eq!(conf(&node), user_conf);
@@ -197,7 +187,7 @@ fn nginx_settings_of_the_user_are_never_changed() {
     // kctl does not change a conflicting value of the user's.
     let conflicting_conf = user_conf.replace("my_cache 10m", "my_cache 5m");
     fs::write(&path, &conflicting_conf).unwrap();
-    let output = install(&cluster, &needy, &["--set-nginx"]);
+    let output = cluster.install_with(&needy, &["--set-nginx"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         format!("{}{}", output.stdout, output.stderr).contains("NGINX_CONFLICT"),
@@ -210,12 +200,9 @@ fn nginx_settings_of_the_user_are_never_changed() {
 fn conflicting_modules_are_found_before_the_upload() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    install(
-        &cluster,
-        &write_plugin_with_module(root, "first", "return 1"),
-        &[],
-    )
-    .ok();
+    cluster
+        .install_with(&write_plugin_with_module(root, "first", "return 1"), &[])
+        .ok();
     let second = write_plugin_with_module(root, "second", "return 2");
     let lint = |extra_args: &[&str]| {
         cluster.kctl(&[&["plugin", "lint", second.to_str().unwrap()], extra_args].concat())
@@ -226,7 +213,7 @@ fn conflicting_modules_are_found_before_the_upload() {
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("MODULE_CLASH"), "{output:?}");
     assert!(output.stdout.contains("first 1.0.0"), "{output:?}");
-    let output = install(&cluster, &second, &[]);
+    let output = cluster.install_with(&second, &[]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("MODULE_CONFLICT"), "{output:?}");
     assert!(!output.stderr.contains("uploaded"), "{output:?}");

@@ -14,7 +14,7 @@ use kctl_tests::process::stop;
 use kctl_tests::{exit_code, plugins, skip, until};
 use serde_json::{Value, json};
 
-use super::{install, start_install};
+use super::start_install;
 
 fn scrape(cluster: &Cluster, member: &Value) -> String {
     until("the metrics", || {
@@ -181,12 +181,12 @@ fn errors_and_rollbacks_are_counted() {
 
     // Without traffic, a release that throws gets installed. Its errors count once clients come.
     let throwing_code = "function Handler:access(conf) return conf.limits.minute end";
-    install(
-        &cluster,
-        &plugins::with_live_code(cluster.temp(), "moody", "3.0.0", throwing_code),
-        &[],
-    )
-    .ok();
+    cluster
+        .install_with(
+            &plugins::with_live_code(cluster.temp(), "moody", "3.0.0", throwing_code),
+            &[],
+        )
+        .ok();
     let before = sum_samples(&scrape(&cluster, &member), errors);
     use_on_route(&cluster, "moody");
     let _clients = Clients::start(&cluster.nodes());

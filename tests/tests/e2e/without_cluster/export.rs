@@ -86,7 +86,7 @@ fn write_library(root: &Path, name: &str, text: &str) {
 fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let search_path = path_with_kong(&cluster.nodes()[0]);
+    let search_path = path_with_kong(&cluster.nodes()[0].kong);
     let code_with_library = "local acme = require 'acme'\n\
         function Handler:access() kong.response.set_header('x-NAME', acme) end";
 
@@ -136,7 +136,7 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
 fn a_failed_export_leaves_the_former_one_unchanged() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let search_path = path_with_kong(&cluster.nodes()[0]);
+    let search_path = path_with_kong(&cluster.nodes()[0].kong);
 
     // Each source goes into a directory `NAME-VERSION`. Three plugins need the library `acme`, of
     // which `old` and `new` are different copies.
@@ -225,18 +225,10 @@ fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
 fn installed_releases_are_exported_like_their_sources() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let search_path = path_with_kong(&cluster.nodes()[0]);
+    let search_path = path_with_kong(&cluster.nodes()[0].kong);
     let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"cache 1m\"\n");
     let source = plugins::with_shared_dict(root, "cached", "1.0.0", "cache", dict);
-    cluster
-        .kctl(&[
-            "plugin",
-            "install",
-            source.to_str().unwrap(),
-            "--all-nodes",
-            "--set-nginx",
-        ])
-        .ok();
+    cluster.install_with(&source, &["--set-nginx"]).ok();
     let installed = root.join("installed");
 
     cluster

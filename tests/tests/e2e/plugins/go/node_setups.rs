@@ -67,13 +67,7 @@ pub(super) fn set_up_by_hand_with(cluster: &Cluster, node: &Value, variables: &s
 
 pub(super) fn install_with_replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
     let program = go::build(cluster.temp(), version, mode);
-    cluster.kctl(&[
-        "plugin",
-        "install",
-        program.to_str().unwrap(),
-        "--replace",
-        "--all-nodes",
-    ])
+    cluster.install_with(&program, &["--replace"])
 }
 
 #[test]

@@ -12,12 +12,12 @@ use crate::Kong;
 impl Kong {
     pub(crate) fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(&self.database_outage))
+            .map(|api| api.recording_in(self.runtime.database_outage()))
     }
 
     pub(crate) fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
         AdminApi::status(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(&self.database_outage))
+            .map(|api| api.recording_in(self.runtime.database_outage()))
     }
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.

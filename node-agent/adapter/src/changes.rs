@@ -22,9 +22,9 @@ mod database;
 mod dropped_values;
 mod enact;
 mod fast_prepare;
-pub(crate) mod migrate;
+mod migrate;
 mod next_start;
-pub(crate) mod nginx_test;
+mod nginx_test;
 pub(crate) mod preconditions;
 pub(crate) mod prove;
 mod rehearse;
@@ -34,7 +34,9 @@ mod restart;
 mod schema_change;
 mod scratch_setup;
 mod self_contained;
-pub(crate) mod servers;
+mod server_groups;
+mod servers;
+pub(crate) mod state;
 mod without_spec;
 
 use async_trait::async_trait;
@@ -124,7 +126,7 @@ impl Changes for Kong {
         intent: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         self.detect_version().await.map_err(EnactError::Refused)?;
 
         // Read two things while the old release still runs:
@@ -145,7 +147,7 @@ impl Changes for Kong {
             .await;
         self.unless_stopping(result).await?;
 
-        self.report_dropped(intent, dropped);
+        self.notices.replace_dropped_values(intent, dropped);
         self.learn_running_schemas().await;
         Ok(())
     }
@@ -155,7 +157,7 @@ impl Changes for Kong {
     }
 
     fn give_up_proof(&self) {
-        self.proof_given_up.notify_waiters();
+        self.changes.give_up_proof();
     }
 
     async fn roll_back(
@@ -163,7 +165,7 @@ impl Changes for Kong {
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         self.detect_version().await?;
         self.roll_back_locked(before, progress).await
     }
@@ -171,7 +173,7 @@ impl Changes for Kong {
     async fn finish_migrations(&self) -> Result<(), Failure> {
         // A change in progress may bring migrations that this request is not about. Skip it; the
         // leader asks again.
-        let Ok(_change_guard) = self.change_lock.try_lock() else {
+        let Some(_change_guard) = self.changes.try_lock() else {
             return Ok(());
         };
         self.finish_migrations_if_due().await
@@ -202,7 +204,7 @@ impl Kong {
             Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
             Err(failure) => return Err(failure),
         };
-        *self.notices.start_obstacle.lock() = obstacle;
+        self.notices.set_start_obstacle(obstacle);
         Ok(())
     }
 }

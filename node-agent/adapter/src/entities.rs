@@ -6,13 +6,15 @@
 //! tell afterwards which ones are *late*: they have not received the write.
 
 mod data_planes;
-pub(crate) mod declare;
-pub(crate) mod detach;
+mod declare;
+mod detach;
+mod detach_watches;
 mod file_drift;
-pub(crate) mod listings;
+mod listings;
 pub(crate) mod memory_only;
 mod rebuild;
 mod rehearsal_plan;
+pub(crate) mod state;
 mod stored;
 
 use async_trait::async_trait;
@@ -98,7 +100,7 @@ impl Entities for Kong {
 
     /// Writes the baselines to disk, so that a restarted agent still has them.
     async fn record_data_planes(&self) -> Result<(), Failure> {
-        let _recording_guard = self.entity_state.detach_watches.recording.lock().await;
+        let _recording_guard = self.entities.lock_data_planes().await;
         let planes = self.data_planes().await?;
         let baselines = self.read_plane_baselines();
         if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {

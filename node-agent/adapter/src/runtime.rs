@@ -1,10 +1,11 @@
 //! Observes the node's Kong without changing it.
 
-pub(crate) mod dialect;
 mod observe;
-pub(crate) mod servers;
-pub(crate) mod upgrade;
-pub(crate) mod users_servers;
+mod servers;
+pub(crate) mod state;
+mod upgrade;
+mod upgrade_watch;
+mod users_servers;
 
 use async_trait::async_trait;
 use kctl_agent_core::gateway::{KongObservation, Runtime};

@@ -10,42 +10,45 @@
 //!
 //! `sources` decides which of them counts the requests and responses.
 //!
-//! `self.sampler` remembers how far the logs were read. `self.gauges` collects the readings of
+//! The *sampler* remembers how far the logs were read. The *gauges* collect the readings of
 //! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
 
+mod api_reader;
 mod batch;
-pub(crate) mod gauges;
+mod gauges;
 mod handover;
 mod history;
+mod listeners;
 mod log_files;
 mod metrics;
 mod probe;
 mod reloads;
 mod request_counter;
 mod responses;
-pub(crate) mod routes;
+mod routes;
 mod sampler;
 mod sent_probes;
 mod silence;
 mod sources;
+pub(crate) mod state;
 mod upstreams;
 mod witness;
 
 use async_trait::async_trait;
+use kctl_agent_core::gateway::{Pace, RouteSets, Traffic, TrafficSample};
+use kctl_kong::admin_api::listen::{Listener, Server};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::{self, ProcessTree};
 use kctl_shared::probe::Probe;
 use kctl_shared::routes::{RouteKey, RouteWatches};
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::BlindSpots;
 use tokio::time::Instant;
 
-pub(crate) use self::sampler::Sampler;
-use self::sampler::{WorkerSet, list_modules};
-use super::Kong;
-use crate::gateway::admin_api::listen::{Listener, Server};
-use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{Pace, RouteSets, Traffic, TrafficSample};
+use self::listeners::has_proxy;
+use self::sampler::{Sampler, WorkerSet, list_modules};
+use crate::Kong;
 
 #[async_trait]
 impl Traffic for Kong {
@@ -59,7 +62,7 @@ impl Traffic for Kong {
     fn sample_traffic(&self) -> Option<TrafficSample> {
         let prepared = self.read_prepared_cached().ok()?;
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
-        let sampler = &mut *self.sampler.lock();
+        let sampler = &mut *self.traffic.sampler();
         let mut sample = TrafficSample {
             restarts: self.must_restart(),
             config_delay_ms: prepared.config_delay_ms(),
@@ -72,7 +75,8 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
-        let mut inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.routes.lock());
+        let mut inputs =
+            sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
         // Crashes of the workers that the last reload replaced say nothing about the present ones.
@@ -84,7 +88,7 @@ impl Traffic for Kong {
             sampler.crashed_at = Some(Instant::now());
         }
 
-        let mut readings = self.gauges.lock();
+        let mut readings = self.traffic.gauges();
         if !sample.crashes.is_empty() {
             readings.on_worker_died();
         }
@@ -97,7 +101,7 @@ impl Traffic for Kong {
         };
         readings.demand = sampler.sources.combine(
             inputs,
-            &*self.routes.lock(),
+            &*self.traffic.routes(),
             &witness,
             &mut sample,
             Timestamp::now(),
@@ -120,11 +124,11 @@ impl Traffic for Kong {
     }
 
     fn select_routes(&self, watches: &RouteWatches) -> RouteSets {
-        self.routes.lock().select(watches)
+        self.traffic.routes().select(watches)
     }
 
     fn database_outage(&self) -> Option<Failure> {
-        self.database_outage.affecting_clients()
+        self.runtime.database_outage().affecting_clients()
     }
 
     async fn check_database(&self) {
@@ -154,7 +158,7 @@ impl Kong {
             .iter()
             .filter(|worker| previous.is_none_or(|set| !set.workers.contains(worker)))
             .count();
-        self.gauges.lock().on_workers_changed(
+        self.traffic.gauges().on_workers_changed(
             tree.master,
             prepared.worker_processes(),
             new_workers,
@@ -203,15 +207,4 @@ impl sources::RouteLookup for routes::Routes {
     fn list_groups(&self) -> handover::Groups {
         self.list_groups()
     }
-}
-
-/// Whether this Kong serves clients, over HTTP or as a stream proxy.
-pub(crate) fn has_proxy(prepared: &KongEnv) -> bool {
-    let is_off = |key| {
-        prepared
-            .get(key)
-            .is_some_and(|listen| listen.trim() == "off")
-    };
-    let are_listeners_off = is_off("proxy_listen") && is_off("stream_listen");
-    prepared.role() != KongRole::ControlPlane && !are_listeners_off
 }

@@ -10,29 +10,14 @@ use std::time::Duration;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use tokio::time::Instant;
 
 use crate::Kong;
 
-/// A crash or a stall counts for so long.
-const RECENT_WINDOW: Duration = Duration::from_secs(5);
 /// A worker that does not hang answers the simplest request within this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn is_recent(moment: Option<Instant>) -> bool {
-    moment.is_some_and(|at| at.elapsed() < RECENT_WINDOW)
-}
-
 impl Kong {
-    pub(super) fn has_crashes(&self) -> bool {
-        is_recent(self.sampler.lock().crashed_at)
-    }
-
-    pub(crate) fn has_broken_workers(&self) -> bool {
-        self.has_crashes() || is_recent(self.gauges.lock().stalled_at)
-    }
-
     /// The result of requests to Kong's APIs; `None` as soon as its workers are known not to
     /// answer.
     pub(crate) async fn unless_unresponsive<T>(
@@ -52,7 +37,7 @@ impl Kong {
     async fn wait_until_unresponsive(&self, prepared: &KongEnv) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.has_broken_workers() {
+            if !self.traffic.has_broken_workers() {
                 continue;
             }
             let Some(api) = self
@@ -62,11 +47,11 @@ impl Kong {
                 continue;
             };
 
-            if is_recent(self.gauges.lock().hung_at) {
+            if self.traffic.has_hung_workers() {
                 return;
             }
             if tokio::time::timeout(ANSWER_TIMEOUT, api.is_answering()).await != Ok(true) {
-                self.gauges.lock().hung_at = Some(Instant::now());
+                self.traffic.record_hung_workers();
                 return;
             }
         }
@@ -89,7 +74,7 @@ impl Kong {
         }
         match self.unless_unresponsive(prepared, checks).await {
             Some(Err(failure))
-                if failure.code == Code::ADMIN_API_UNREACHABLE && self.has_crashes() =>
+                if failure.code == Code::ADMIN_API_UNREACHABLE && self.traffic.has_crashes() =>
             {
                 Ok(())
             }

@@ -25,7 +25,7 @@ const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_RELOADS: usize = 3;
 
 impl Kong {
-    /// Asks Kong whether it reaches its database, and updates `self.database_outage` with the
+    /// Asks Kong whether it reaches its database, and updates the known outage with the
     /// answer. If Kong does not answer, that counts as no outage.
     pub(crate) async fn find_outage(&self) -> Option<Failure> {
         if let Some(outage) = self.find_outage_while_starting().await {
@@ -37,7 +37,7 @@ impl Kong {
         {
             return Some(failure);
         }
-        self.database_outage.end();
+        self.runtime.database_outage().end();
         None
     }
 
@@ -58,7 +58,7 @@ impl Kong {
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
     pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
-        self.database_outage.ongoing()?;
+        self.runtime.database_outage().ongoing()?;
         self.find_outage().await
     }
 
@@ -130,7 +130,7 @@ impl Kong {
     async fn is_explained_by_outage(&self, failure: &Failure, started_at: Instant) -> bool {
         self.look_for_outage().await;
         failure.code == Code::DATABASE_UNREACHABLE
-            || self.database_outage.since(started_at).is_some()
+            || self.runtime.database_outage().since(started_at).is_some()
     }
 }
 

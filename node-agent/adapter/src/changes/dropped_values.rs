@@ -102,18 +102,6 @@ impl Kong {
         reports
     }
 
-    /// Replaces what the node reports about the changed plugins.
-    pub(super) fn report_dropped(&self, intent: &Intent, reports: Vec<DroppedValues>) {
-        let mut reported = self.notices.dropped_values.lock();
-        reported.retain(|values| {
-            intent
-                .operations
-                .keys()
-                .all(|plugin| plugin.as_str() != values.plugin)
-        });
-        reported.extend(reports);
-    }
-
     fn hidden_path(&self, plugin: &PluginName) -> PathBuf {
         self.config.state_dir.join(format!("hidden-{plugin}.json"))
     }

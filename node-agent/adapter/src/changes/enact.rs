@@ -21,8 +21,6 @@
 //! A reload must not drop a plugin that it uses. [`IfBroken`] says whether to wait or to reload
 //! anyway if the Admin API answers that check with 5xx.
 
-use std::sync::atomic::Ordering;
-
 use kctl_agent_core::gateway::EnactError::{self, Refused, Waiting};
 use kctl_agent_core::gateway::Progress;
 use kctl_agent_core::wanted::WantedPlugins;
@@ -273,8 +271,8 @@ impl Kong {
             biased;
             result = reload => result,
             // The reload was sent and only its proof is running, which is safe to drop.
-            () = self.proof_given_up.notified() => {
-                self.reloads.fetch_add(1, Ordering::Relaxed);
+            () = self.changes.proof_given_up() => {
+                self.changes.count_reload();
                 let message = "the change was taken back during its proof";
                 Err(ReloadFailure::Sent(Failure::new(Code::SUPERSEDED, message)))
             }

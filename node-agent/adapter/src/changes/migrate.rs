@@ -8,7 +8,6 @@
 //!
 //! Between the two, the flag `migrating` is set in the agent's state file.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_agent_core::wanted::WantedPlugins;
@@ -18,7 +17,6 @@ use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::migrations::Migrations;
 use kctl_kong::installation::resolve::{self, resolve};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
@@ -29,16 +27,6 @@ use crate::Kong;
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];
 /// Time until a `finish` that failed is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-
-/// What earlier attempts found out about the database.
-#[derive(Debug, Default)]
-pub(crate) struct MigrationFacts {
-    /// The fully migrated release that each plugin had before its last change. A rollback to it
-    /// does not ask the database.
-    rollback_targets: BTreeMap<PluginName, Digest>,
-    /// When and why the last `kong migrations finish` failed.
-    finish_failure: Option<(Instant, Failure)>,
-}
 
 impl Kong {
     /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the
@@ -71,7 +59,7 @@ impl Kong {
                 continue;
             }
 
-            let rollback_targets = &mut self.migration_facts.lock().rollback_targets;
+            let rollback_targets = &mut self.changes.migration_facts().rollback_targets;
             let is_rollback = rollback_targets.get(plugin) == Some(&release.digest);
             if !is_rollback {
                 to_migrate.push(plugin);
@@ -98,7 +86,7 @@ impl Kong {
         let Some(migrations) = self.plan_migrations(plugins, conf, cli, environment)? else {
             return Ok(());
         };
-        self.migration_facts.lock().finish_failure = None;
+        self.changes.migration_facts().finish_failure = None;
         migrations.up(|| self.state_file.set_migrating(true)).await
     }
 
@@ -107,8 +95,8 @@ impl Kong {
     pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
         let state = self.state_file.snapshot();
         let failed_recently = self
-            .migration_facts
-            .lock()
+            .changes
+            .migration_facts()
             .finish_failure
             .as_ref()
             .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
@@ -121,7 +109,7 @@ impl Kong {
         };
 
         let result = self.finish(&proof.wanted).await;
-        self.migration_facts.lock().finish_failure = match &result {
+        self.changes.migration_facts().finish_failure = match &result {
             Ok(_) => None,
             Err(failure) => Some((Instant::now(), failure.clone())),
         };
@@ -163,12 +151,13 @@ impl Kong {
 
     /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
     pub fn has_migrations_to_finish(&self) -> bool {
-        self.state_file.snapshot().migrating && self.migration_facts.lock().finish_failure.is_none()
+        self.state_file.snapshot().migrating
+            && self.changes.migration_facts().finish_failure.is_none()
     }
 
     /// Whether a change of Kong or of its database is in progress.
     pub fn is_changing(&self) -> bool {
-        self.change_lock.try_lock().is_err()
+        self.changes.try_lock().is_none()
     }
 
     /// The warning to report while this node's migrations are not finished.
@@ -176,7 +165,7 @@ impl Kong {
         if !self.state_file.snapshot().migrating {
             return None;
         }
-        let reason = match &self.migration_facts.lock().finish_failure {
+        let reason = match &self.changes.migration_facts().finish_failure {
             Some((_, failure)) => failure.message.clone(),
             None => {
                 "kctl finishes them once every node of the group is proven to run the new release"

@@ -4,22 +4,16 @@
 //! Nodes reload one after the other, but run their preflights together. So a test during the
 //! preflight shortens a rollout, if the reload follows soon enough to rely on it.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::process::{ProcessId, ProcessTree};
+use kctl_kong::process::ProcessTree;
 use tokio::time::Instant;
 
+use super::state::PassedTest;
 use crate::Kong;
 
 const VALID_FOR: Duration = Duration::from_secs(10);
-
-#[derive(Debug)]
-pub(crate) struct PassedTest {
-    started_at: Instant,
-    master: ProcessId,
-    prepared_at: SystemTime,
-}
 
 impl Kong {
     /// Runs the test for the next call of [`Self::nginx_accepts`].
@@ -33,11 +27,11 @@ impl Kong {
             prepared_at: prepared.modified,
         };
         let has_passed = self.test_nginx(&tree).await;
-        *self.passed_nginx_test.lock() = has_passed.then_some(test);
+        self.changes.record_nginx_test(has_passed.then_some(test));
     }
 
     pub(super) async fn nginx_accepts(&self, prepared: &KongEnv, tree: &ProcessTree) -> bool {
-        let has_just_passed = self.passed_nginx_test.lock().take().is_some_and(|test| {
+        let has_just_passed = self.changes.take_passed_nginx_test().is_some_and(|test| {
             test.started_at.elapsed() < VALID_FOR
                 && test.master == tree.master
                 && test.prepared_at == prepared.modified

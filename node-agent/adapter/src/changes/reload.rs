@@ -9,8 +9,6 @@
 //! Kong before the signal, and the *proof* is the check afterwards that new workers run the wanted
 //! plugins. Plugin servers are the processes that run plugins written in Go.
 
-use std::sync::atomic::Ordering;
-
 use kctl_agent_core::gateway::Progress;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -68,7 +66,7 @@ impl Kong {
             .signal_and_prove(wanted, &new_servers, cli, environment, progress)
             .await;
         if !matches!(outcome, Err(NotSent(_))) {
-            self.reloads.fetch_add(1, Ordering::Relaxed);
+            self.changes.count_reload();
         }
         outcome
     }
@@ -157,8 +155,8 @@ impl Kong {
             .await
             .flatten();
         // Clear the cached readiness, so that the next check asks Kong again.
-        *self.ready_at.lock() = None;
-        let has_broken_workers = self.has_broken_workers();
+        self.runtime.forget_readiness();
+        let has_broken_workers = self.traffic.has_broken_workers();
 
         self.state_file.record_reload(
             &tree,
@@ -266,7 +264,7 @@ impl Kong {
         else {
             return false;
         };
-        if self.database_outage.ongoing().is_some() {
+        if self.runtime.database_outage().ongoing().is_some() {
             return false;
         }
         is_urgent || api.check_database().await.is_ok()

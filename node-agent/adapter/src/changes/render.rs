@@ -61,7 +61,8 @@ impl Kong {
         }
         let advice =
             "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
-        self.environment_cache
+        self.installation
+            .environment()
             .rendered()
             .check(self.prefix(), cli.template_path(), advice)
     }
@@ -151,10 +152,11 @@ impl Kong {
             managed_keys: &managed_keys,
         };
         let inferred = self
-            .environment_cache
+            .installation
+            .environment()
             .infer(&renderer, text, prepared, master)
             .await;
-        let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
+        let inferred = inferred.map_err(|failure| self.runtime.explain_by_upgrade(failure))?;
         // In a container, also pass on the variables that Kong was started with, because
         // migrations read `KONG_DATABASE` from the result.
         Ok(supervised::environment()

@@ -181,7 +181,8 @@ impl Kong {
             return Ok(None);
         }
 
-        let file = DeclarativeFile::open(path, &self.identity().rights, &self.targets)?;
+        let file =
+            DeclarativeFile::open(path, &self.identity().rights, self.installation.targets())?;
         if file.text != text {
             return Err(invalid(
                 file.place(),

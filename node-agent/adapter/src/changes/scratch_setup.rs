@@ -123,7 +123,8 @@ impl Kong {
             "{reason}, so the configurations of {} were not checked",
             names.join(", ")
         );
-        *self.notices.skipped_checks.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        self.notices
+            .set_skipped_checks(Some(Failure::new(Code::NO_PREFLIGHT, message)));
         Ok(check)
     }
 
@@ -295,7 +296,9 @@ impl Kong {
         if let Some(tree) = tree {
             self.check_keeps_nginx_conf(cli, tree)?;
         }
-        self.environment_cache.record_visibility(&start_variables);
+        self.installation
+            .environment()
+            .record_visibility(&start_variables);
         Ok(environment)
     }
 
@@ -303,7 +306,7 @@ impl Kong {
     /// Returns the check that did run.
     pub(super) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
         let check = checked.check;
-        *self.notices.skipped_checks.lock() = checked.into_warning();
+        self.notices.set_skipped_checks(checked.into_warning());
         check
     }
 

@@ -30,7 +30,6 @@ use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Failure, KongRole};
 
 use crate::Kong;
-pub(crate) use groups::ServerGroups;
 
 impl Kong {
     /// Chooses a server for each release in Go. It prefers the serving workers' server, then a
@@ -95,7 +94,7 @@ impl Kong {
         let mut risks = Vec::new();
         for server in prepared_servers(prepared) {
             risks.extend(renew::shared_server_warning(&server, tree));
-            risks.extend(self.server_groups.lock().failure(&server));
+            risks.extend(self.changes.server_groups().failure(&server));
         }
         risks
     }

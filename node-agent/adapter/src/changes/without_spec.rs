@@ -24,7 +24,7 @@ impl Kong {
     /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays prepared from the
     /// file, whatever runs.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         self.detect_version().await?;
         let tree = self.running_processes()?;
         let conf = self.read_conf()?;
@@ -62,7 +62,7 @@ impl Kong {
     /// # Errors
     /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
     pub async fn prepare_prefix(&self, environment: &Environment) -> Result<(), Failure> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         self.detect_version().await?;
         let tree = ProcessTree::of(self.prefix());
         let cli = self.cli(tree.as_ref())?;
@@ -85,7 +85,7 @@ impl Kong {
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
     pub async fn configure_next_start(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         if let Some(tree) = ProcessTree::of(self.prefix()) {
             let message = format!(
                 "Kong already runs (process {}); its agent makes and proves this change",

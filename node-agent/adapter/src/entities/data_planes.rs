@@ -45,10 +45,7 @@ impl Kong {
             && let (Ok(prepared), Some(listed)) =
                 (self.read_prepared(), &observation.prepared_plugins)
         {
-            observation.facts.in_use = self
-                .entity_state
-                .config_cache
-                .names(self.prefix(), &prepared);
+            observation.facts.in_use = self.entities.config_cache().names(self.prefix(), &prepared);
             observation
                 .facts
                 .in_use

@@ -15,8 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
-use std::time::SystemTime;
 
 use async_trait::async_trait;
 use kctl_agent_core::gateway::Configurations;
@@ -32,27 +30,8 @@ use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::file_drift;
 use super::listings::time_to_load;
+use super::state::{CachedNames, LastEdit, Names};
 use crate::Kong;
-
-/// The names of the plugins in the declarative file, or why it could not be read.
-type Names = Result<BTreeSet<String>, Failure>;
-
-/// The result of the last reading of the declarative file.
-#[derive(Debug)]
-pub(crate) struct CachedNames {
-    /// The file's modification time and size.
-    stamp: (SystemTime, u64),
-    names: Names,
-}
-
-/// One change applies the same edit three times: to check it, to make it, and to verify it. Each
-/// would parse the whole file.
-#[derive(Debug)]
-pub(crate) struct LastEdit {
-    edit: Edit,
-    former: String,
-    edited: String,
-}
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database
@@ -77,7 +56,7 @@ impl Kong {
     pub(crate) fn cached_declared_names(&self, prepared: &KongEnv) -> Option<Names> {
         let metadata = fs::metadata(self.declarative_file_path(prepared)?).ok();
         let stamp = metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len())));
-        let mut cache = self.entity_state.declared_names_cache.lock();
+        let mut cache = self.entities.declared_names();
         if let Some(cached) = &*cache
             && Some(cached.stamp) == stamp
         {
@@ -117,7 +96,7 @@ impl Kong {
         edit.schemas
             .extend(self.schemas().of(&self.running_plugins()));
 
-        let mut last_edit = self.entity_state.last_edit.lock();
+        let mut last_edit = self.entities.last_edit();
         if let Some(last) = &*last_edit
             && last.edit == edit
             && (text == last.former || text == last.edited)
@@ -137,7 +116,7 @@ impl Kong {
         DeclarativeFile::open(
             self.require_declarative_file()?,
             &self.identity().rights,
-            &self.targets,
+            self.installation.targets(),
         )
     }
 
@@ -234,7 +213,7 @@ impl Configurations for Kong {
         edit: &Edit,
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.changes.lock().await;
         self.wait_for_event_broker().await;
         // Remember which entries of the file are kctl's.
         self.record_managed_entries(
@@ -262,9 +241,7 @@ impl Configurations for Kong {
         let api = self
             .entities_api()?
             .with_extra_time(time_to_load(text.len() as u64));
-        self.entity_state
-            .is_rebuild_over
-            .store(false, Ordering::Relaxed);
+        self.entities.begin_rebuild();
         let load_result = api.load_declarative(&text).await;
 
         let rejections = load_result.map_err(|failure| match failure.code {

@@ -8,7 +8,6 @@
 //! plugin that is not enabled, so no node may drop the plugin before that. The caller repeats its
 //! *scan* for the plugin's entities until these checks pass.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use kctl_agent_core::gateway::{Entities as _, POSTED_CONFIG_NAME};
@@ -22,64 +21,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::plural;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
-use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::time::Instant;
 
 use crate::Kong;
 
-/// Scans further apart than this belong to different removals.
-const MAX_SCAN_GAP: Duration = Duration::from_secs(30);
-
 const DECLARED_STRING: &str = "declarative_config_string";
-
-/// The progress of each removal that waits for data planes.
-#[derive(Debug, Default)]
-pub(crate) struct DetachWatches {
-    watches: Mutex<BTreeMap<PluginName, Watch>>,
-    /// Held while the record of the data planes is replaced.
-    pub recording: tokio::sync::Mutex<()>,
-}
-
-#[derive(Clone, Debug)]
-struct Watch {
-    /// Since when the plugin is no longer used.
-    unused_since: Option<Instant>,
-    scanned_at: Instant,
-}
-
-impl DetachWatches {
-    /// Records a scan that found entities of the plugin.
-    fn record_in_use(&self, plugin: &PluginName) {
-        self.update(plugin, |watch| watch.unused_since = None);
-    }
-
-    /// Records a scan that found no entity of the plugin. Returns the time since the first such
-    /// scan.
-    fn record_unused(&self, plugin: &PluginName) -> Duration {
-        self.update(plugin, |watch| {
-            watch
-                .unused_since
-                .get_or_insert_with(Instant::now)
-                .elapsed()
-        })
-    }
-
-    /// Changes the record of a plugin. Starts with an empty record if the last scan was too long
-    /// ago.
-    fn update<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
-        let now = Instant::now();
-        let mut watches = self.watches.lock();
-        watches.retain(|_, watch| now - watch.scanned_at < MAX_SCAN_GAP);
-        let new = Watch {
-            unused_since: None,
-            scanned_at: now,
-        };
-        let watch = watches.entry(plugin.clone()).or_insert(new);
-        watch.scanned_at = now;
-        change(watch)
-    }
-}
 
 impl Kong {
     /// The declarative configuration that the agent's next reload loads; `None` when it is in
@@ -103,7 +49,7 @@ impl Kong {
                 // Remember where the path's symbolic links lead, so that a later edit notices if
                 // they were redirected. A redirection is harmless here: the file is only read, with
                 // the rights of Kong's user.
-                let _recorded = self.targets.check_and_record(&file, &place);
+                let _recorded = self.installation.targets().check_and_record(&file, &place);
             }
             let text = read_text(&file, &self.identity().rights)?;
             return Ok(Some((text, file.display().to_string())));
@@ -221,13 +167,13 @@ impl Kong {
                 return waiting_error(&format!("of {plugin} that was just written"));
             }
             self.record_data_planes().await?;
-            self.entity_state.detach_watches.record_in_use(plugin);
+            self.entities.detach_watches().record_in_use(plugin);
             return Ok(Vec::new());
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them
         // counts as late.
-        let unused_for = self.entity_state.detach_watches.record_unused(plugin);
+        let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return waiting_error(&format!("without {plugin}"));
         }

@@ -9,38 +9,18 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::admin_api::{AdminApi, Root};
-use kctl_kong::process::{ProcessId, ProcessTree};
+use kctl_kong::process::ProcessTree;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::file_drift::hash_like_kong;
+use super::state::{Listing, LoadedVersion};
 use crate::Kong;
 
 /// The slowest that Kong loads a declarative file, on a busy machine.
 const LOADED_BYTES_PER_SECOND: u64 = 10_000;
-
-/// Identifies the entities that Kong lists.
-#[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct LoadedVersion {
-    hash: String,
-    /// New workers may have other schemas, and so show other defaults for the same text.
-    workers: Vec<ProcessId>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Listings {
-    entities: tokio::sync::Mutex<Option<Listing>>,
-    root: parking_lot::Mutex<Option<(LoadedVersion, Root)>>,
-}
-
-#[derive(Debug)]
-struct Listing {
-    version: LoadedVersion,
-    needs: RequiredData,
-    snapshot: KongSnapshot,
-}
 
 impl Kong {
     /// A client that has time for Kong to load the declarative file. Any request may reach the
@@ -82,15 +62,15 @@ impl Kong {
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
             Ok(None) | Err(_) => return api.root().await,
         };
-        let last = &self.entity_state.listings.root;
-        if let Some((last_version, root)) = &*last.lock()
+
+        if let Some((last_version, root)) = &*self.entities.last_root()
             && *last_version == version
         {
             return Ok(root.clone());
         }
         let root = api.root().await?;
         if self.read_loaded_version(api).await?.as_ref() == Some(&version) {
-            *last.lock() = Some((version, root.clone()));
+            *self.entities.last_root() = Some((version, root.clone()));
         }
         Ok(root)
     }
@@ -98,7 +78,7 @@ impl Kong {
     /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
     /// unless the edit may have ended the use of a plugin.
     pub(super) fn carry_root_over(&self, edit: &Edit, former: &str, edited: &str) {
-        if let Some((version, root)) = &mut *self.entity_state.listings.root.lock()
+        if let Some((version, root)) = &mut *self.entities.last_root()
             && edit.delete.is_empty()
             && edit.withdraw.is_empty()
             && version.hash == hash_like_kong(former)
@@ -111,7 +91,7 @@ impl Kong {
 
     /// The plugins that `text` configures, if Kong has loaded this text and named them.
     pub(super) fn recall_plugins_of(&self, text: &str) -> Option<BTreeSet<String>> {
-        let last = self.entity_state.listings.root.lock();
+        let last = self.entities.last_root();
         let (version, root) = last.as_ref()?;
         (version.hash == hash_like_kong(text)).then(|| root.enabled.clone())
     }
@@ -126,7 +106,7 @@ impl Kong {
             return api.configuration(needs).await;
         };
 
-        let mut last = self.entity_state.listings.entities.lock().await;
+        let mut last = self.entities.last_listing().await;
         if let Some(listing) = &*last
             && listing.version == version
             && listing.needs == *needs

@@ -10,7 +10,6 @@
 //! plugin. `prepared` is the settings that `kong prepare` last wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kctl_agent_core::gateway::POSTED_CONFIG_NAME;
@@ -21,9 +20,9 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::state::Scan;
 use crate::Kong;
 use crate::changes::preconditions::in_use_failure;
 
@@ -37,25 +36,6 @@ pub(crate) enum IfBroken {
     /// Reload anyway, to repair the Admin API. While the API is broken, no new configuration can be
     /// posted.
     Reload,
-}
-
-/// What earlier observations have found out about such a Kong.
-#[derive(Debug, Default)]
-pub(crate) struct PostedCache {
-    /// Kong has been ready at least once since the agent started.
-    was_ready: AtomicBool,
-    scan: Mutex<Option<Scan>>,
-}
-
-/// The last search for the Kubernetes objects that configure `plugins`.
-#[derive(Debug)]
-struct Scan {
-    at: Instant,
-    /// Kong's hash of its configuration at that time.
-    hash: Option<String>,
-    plugins: BTreeSet<String>,
-    /// What the user must delete, by plugin.
-    advice: BTreeMap<String, String>,
 }
 
 impl Kong {
@@ -132,10 +112,7 @@ impl Kong {
         prepared: &KongEnv,
         dropped: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let cached = self
-            .entity_state
-            .config_cache
-            .names(self.prefix(), prepared);
+        let cached = self.entities.config_cache().names(self.prefix(), prepared);
         let still_used: BTreeSet<String> = cached.intersection(dropped).cloned().collect();
         if still_used.is_empty() {
             return Ok(());
@@ -177,13 +154,10 @@ impl Kong {
     /// Whether Kong is unready only because it has never had a configuration. Also remembers a Kong
     /// that is ready, so that all later calls return false.
     pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
-        let is_ready = readiness == Some(&Readiness::Ready);
-        let was_ready = self
-            .entity_state
-            .posted_cache
-            .was_ready
-            .fetch_or(is_ready, Ordering::Relaxed);
-        !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
+        if readiness == Some(&Readiness::Ready) {
+            self.entities.record_ready();
+        }
+        !self.entities.has_been_ready() && readiness.is_some_and(Readiness::lacks_configuration)
     }
 
     /// Reports whether Kong still waits for its first configuration, and how to remove each plugin
@@ -215,7 +189,7 @@ impl Kong {
             return None;
         }
         let api = self.admin_api(prepared)?;
-        let mut cache = self.entity_state.posted_cache.scan.lock().await;
+        let mut cache = self.entities.last_scan().await;
         if let Some(scan) = cache.as_ref()
             && scan.plugins == *plugins
             && scan.at.elapsed() < RESCAN_INTERVAL

@@ -4,7 +4,6 @@
 //! takes longer with more routes. No API tells when that is over. But a worker computes without a
 //! pause while it rebuilds. So if a worker sleeps after the event, its rebuild is over.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kctl_host::guarded;
@@ -38,8 +37,7 @@ impl Kong {
 
     /// Returns at once if this agent has waited since it last posted a configuration.
     pub(super) async fn wait_for_rebuild(&self, text: &str) {
-        let is_over = &self.entity_state.is_rebuild_over;
-        if is_over.load(Ordering::Relaxed) {
+        if self.entities.is_rebuild_over() {
             return;
         }
         let earliest_event = sleep(EVENT_THROTTLE);
@@ -56,7 +54,7 @@ impl Kong {
                 wait_until_idle(&tree, limit).await;
             }
         }
-        is_over.store(true, Ordering::Relaxed);
+        self.entities.end_rebuild();
     }
 
     /// Kong calls each plugin's `configure` before it uses the rebuilt plugins.

@@ -41,10 +41,7 @@ impl Kong {
         prepared: &KongEnv,
         tasks: &Tasks,
     ) -> Result<Vec<Store>, Failure> {
-        let configured = self
-            .entity_state
-            .config_cache
-            .names(self.prefix(), prepared);
+        let configured = self.entities.config_cache().names(self.prefix(), prepared);
         let is_used = tasks
             .keys()
             .any(|plugin| configured.contains(plugin.as_str()));

@@ -18,7 +18,6 @@
 mod apis;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use kctl_agent_core::gateway::KongObservation;
 use kctl_conf_editor::dialect::{Dialect, KongVersion, PreflightSupport};
@@ -89,9 +88,9 @@ impl Kong {
     pub(super) async fn build_observation(&self) -> KongObservation {
         let mut observation = KongObservation::default();
         let installed_version = self.observe_installation(&mut observation).await;
-        observation.facts.dropped = self.notices.dropped_values.lock().clone();
+        observation.facts.dropped = self.notices.dropped_values();
         observation.facts.architecture = Architecture::native_name().into();
-        observation.facts.reloads = self.reloads.load(Ordering::Relaxed);
+        observation.facts.reloads = self.changes.reload_count();
 
         // The format of kong.conf depends on the version. Without it, only the other sources count.
         let mut conf_sets_plugins = false;
@@ -116,7 +115,7 @@ impl Kong {
                         .await;
                     may_infer_version = !has_admin_api_failed(&observation);
                 } else {
-                    self.database_outage.end();
+                    self.runtime.database_outage().end();
                 }
             }
             Err(failure) => {
@@ -249,11 +248,10 @@ impl Kong {
         }
         if observation.facts.state != KongState::Down {
             // Kong has started, so the reason why it could not is out of date.
-            *self.notices.start_obstacle.lock() = None;
+            self.notices.set_start_obstacle(None);
             warnings.extend(self.unfinished_migrations());
         }
-        warnings.extend(self.notices.start_obstacle.lock().clone());
-        warnings.extend(self.notices.skipped_checks.lock().clone());
+        warnings.extend(self.notices.warnings());
     }
 
     /// Describes for users where the `prepared` list of plugins is set. `in_file` is the list that
@@ -290,10 +288,8 @@ impl Kong {
         is_first_change: bool,
         tree: Option<&ProcessTree>,
     ) {
-        self.notices.start_unseen.store(
-            is_first_change && !start_command::is_visible(self.prefix(), tree),
-            Ordering::Relaxed,
-        );
+        self.notices
+            .set_start_unseen(is_first_change && !start_command::is_visible(self.prefix(), tree));
     }
 
     /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. The agent
@@ -304,13 +300,13 @@ impl Kong {
             return None;
         }
 
-        let (code, reason) = if self.environment_cache.is_hidden() {
+        let (code, reason) = if self.installation.environment().is_hidden() {
             (
                 Code::START_ENVIRONMENT_HIDDEN,
                 "Kong takes settings from variables that the agent cannot see; \
                  if KONG_PLUGINS is one of them",
             )
-        } else if self.notices.start_unseen.load(Ordering::Relaxed) {
+        } else if self.notices.is_start_unseen() {
             (
                 Code::START_UNSEEN,
                 "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",
@@ -374,7 +370,7 @@ impl Kong {
 
     /// Reports the settings whose value in kong.conf is not the running one.
     fn observe_overridden_settings(&self, observation: &mut KongObservation) {
-        let overridden = self.environment_cache.overridden_keys();
+        let overridden = self.installation.environment().overridden_keys();
         if !overridden.is_empty() {
             let keys = overridden.into_iter().collect::<Vec<_>>().join(", ");
             let message = format!(

@@ -5,16 +5,12 @@ use std::time::Duration;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{ProcessTree, plugin_servers};
 use kctl_shared::spec::Failure;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::Kong;
 
 /// Time between two checks. A server may log every connection.
 pub(super) const INTERVAL: Duration = Duration::from_secs(3);
-
-/// The last check and its result.
-pub(crate) type OutageCache = Mutex<Option<(Instant, Vec<Failure>)>>;
 
 impl Kong {
     /// One failure for each server that is down. While servers may still be starting, the last
@@ -24,19 +20,15 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Vec<Failure> {
-        let mut last = self.server_outages.lock().await;
-        let is_due = last.as_ref().is_none_or(|(at, _)| at.elapsed() >= INTERVAL);
+        let mut last = self.runtime.server_outages().await;
+        let is_due = last.checked_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
             let outages =
                 plugin_servers::find_outages(prepared, tree, self.prefix(), &self.working_dir())
                     .await;
-            *last = Some((
-                Instant::now(),
-                outages.into_iter().map(|outage| outage.failure).collect(),
-            ));
+            last.checked_at = Some(Instant::now());
+            last.failures = outages.into_iter().map(|outage| outage.failure).collect();
         }
-        last.as_ref()
-            .map(|(_, failures)| failures.clone())
-            .unwrap_or_default()
+        last.failures.clone()
     }
 }

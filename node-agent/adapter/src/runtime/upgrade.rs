@@ -1,27 +1,27 @@
 //! Warns when the Kong on the disk is another version than the running one, and would not start.
 //!
 //! A package upgrade leaves the running Kong alone, so a plugin that breaks shows only at the next
-//! restart. Two functions share an [`UpgradeWatch`] to find that out earlier:
+//! restart. Two functions share an `UpgradeWatch` to find that out earlier:
 //!
 //! - [`Kong::observe_upgrade`] runs with each observation. It notices that the versions differ, and
 //!   turns the latest verdict into a warning.
 //! - [`Kong::watch_upgrades`] starts the new Kong in a scratch prefix, and records the verdict.
 //!   That takes seconds, so it is a task of its own.
 
-use std::fmt;
 use std::time::Duration;
 
 use kctl_agent_core::gateway::{KongObservation, Preflight};
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
 use kctl_kong::installation::{self, resolve};
-use kctl_kong::process::{self, ProcessId, ProcessTree, start_environment};
-use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
+use kctl_kong::process::{self, ProcessTree, start_environment};
+use kctl_kong::scratch::preflight::PreflightRunner;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
+use super::upgrade_watch::{SeenProcess, Upgrade};
 use crate::Kong;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -33,56 +33,6 @@ const MAX_PAUSE: Duration = Duration::from_secs(160);
 /// if the agent has not found Kong's LuaRocks packages.
 const VERSION_PAUSE: Duration = Duration::from_secs(300);
 const VERSION_PAUSE_WITHOUT_ROCKS: Duration = Duration::from_secs(30);
-
-/// A Kong on the disk that may not be the running one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Upgrade {
-    /// Without an Admin API, it is known only if the agent saw the workers before the upgrade.
-    running: Option<KongVersion>,
-    on_disk: KongVersion,
-}
-
-/// A process of the running Kong at the previous observation.
-#[derive(Clone, Copy, Debug)]
-struct SeenProcess {
-    /// The oldest serving worker, or the master if there was none.
-    id: ProcessId,
-    /// The version that the process runs, if that is known.
-    version: Option<KongVersion>,
-}
-
-impl SeenProcess {
-    /// A worker need not be the oldest one any more: an older one may have taken longer to start.
-    fn is_in_service(self, tree: &ProcessTree) -> bool {
-        self.id == tree.master || tree.serving().any(|worker| worker == self.id)
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct UpgradeWatch {
-    last_seen: Option<SeenProcess>,
-    upgrade: Option<Upgrade>,
-    /// The result of the last test of `upgrade`.
-    verdict: Option<Result<(), Failure>>,
-}
-
-impl UpgradeWatch {
-    /// Rewords the error that a reload would change other settings, if an upgrade of Kong is the
-    /// cause. The original message advises a reload, which would switch to the new version.
-    pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
-            return failure;
-        }
-        let Some(upgrade) = self.upgrade else {
-            return failure;
-        };
-        let message = format!(
-            "{upgrade}, and a reload would switch to it; \
-             put the running version back, or stop Kong and try again"
-        );
-        Failure { message, ..failure }
-    }
-}
 
 /// The last test, and when to repeat it.
 struct LastTest {
@@ -97,53 +47,6 @@ impl LastTest {
     fn is_repeat_due(&self, verdict: &Result<(), Failure>) -> bool {
         let is_settled = verdict.is_ok() && self.pause == MAX_PAUSE;
         !is_settled && self.ended_at.elapsed() >= self.pause
-    }
-}
-
-/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second
-/// word.
-impl fmt::Display for Upgrade {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let running = self
-            .running
-            .map_or("Kong".to_owned(), |version| version.to_string());
-        write!(
-            f,
-            "Kong {} has replaced the running {running} on the disk",
-            self.on_disk
-        )
-    }
-}
-
-impl Upgrade {
-    /// The warning after this verdict, or before the first one.
-    fn warning(self, verdict: Option<&Result<(), Failure>>) -> Option<Failure> {
-        let (code, outlook) = match verdict {
-            Some(Ok(())) => return None,
-            // The running version is unknown, so there may be no upgrade at all.
-            None if self.running.is_none() => return None,
-            None => (
-                Code::VERSION_SKEW,
-                "the agent is testing whether it starts".to_owned(),
-            ),
-            Some(Err(Failure { code, message, .. })) if is_inconclusive(code) => (
-                Code::VERSION_SKEW,
-                format!("the agent cannot test whether it starts: {message}"),
-            ),
-            Some(Err(Failure { code, message, .. })) => {
-                let cause = if *code == Code::CONF_REFUSED {
-                    "settings"
-                } else {
-                    "plugins"
-                };
-                (
-                    Code::RESTART_WOULD_FAIL,
-                    format!("would not start with this node's {cause}: {message}"),
-                )
-            }
-        };
-        let warning = Failure::new(code, format!("{self}, and {outlook}"));
-        Some(warning.with_kong_on_disk(self.on_disk.to_string()))
     }
 }
 
@@ -183,7 +86,7 @@ impl Kong {
         may_infer_version: bool,
         observation: &mut KongObservation,
     ) {
-        let mut state = self.upgrade.lock();
+        let mut state = self.runtime.upgrade();
         let (Some(tree), Some(on_disk)) = (tree, on_disk) else {
             state.upgrade = None;
             state.verdict = None;
@@ -238,7 +141,7 @@ impl Kong {
     }
 
     /// Tests the Kong on the disk while it is not the running one. Never returns.
-    pub(crate) async fn watch_upgrades(&self) {
+    pub async fn watch_upgrades(&self) {
         let mut version_asked_at = Instant::now();
         let mut last_test: Option<LastTest> = None;
 
@@ -268,7 +171,7 @@ impl Kong {
     /// count.
     async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
         let (on_disk, last_verdict) = {
-            let state = self.upgrade.lock();
+            let state = self.runtime.upgrade();
             (state.upgrade?.on_disk, state.verdict.clone())
         };
 
@@ -291,7 +194,7 @@ impl Kong {
             return None;
         }
 
-        let mut state = self.upgrade.lock();
+        let mut state = self.runtime.upgrade();
         if state
             .upgrade
             .is_some_and(|upgrade| upgrade.on_disk == on_disk)
@@ -371,6 +274,8 @@ impl Kong {
 
 #[cfg(test)]
 mod tests {
+    use kctl_kong::process::ProcessId;
+
     use kctl_host::rights::Rights;
     use kctl_kong::process::Worker;
 

@@ -17,10 +17,10 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{FoundServer, KongRole};
 use procfs::process::Process;
 use tokio::net::UnixStream;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::servers::INTERVAL;
+use super::state::{FoundServers, Priority};
 use crate::Kong;
 
 /// A query delays the agent's observation.
@@ -42,25 +42,6 @@ const AMBIENT_VARIABLES: [&str; 12] = [
     "USER",
 ];
 
-pub(crate) type FoundServerCache = Mutex<LastLook>;
-
-#[derive(Debug, Default)]
-pub(crate) struct LastLook {
-    at: Option<Instant>,
-    /// Kong learns priorities only at a reload, which replaces these workers.
-    worker_pids: Vec<i32>,
-    priorities: BTreeMap<PluginName, Priority>,
-    servers: BTreeMap<PluginName, FoundServer>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Priority {
-    Known(i32),
-    /// The query ran without the variables of Kong's master.
-    Likely(i32),
-    Unknown,
-}
-
 impl Kong {
     /// The user's servers whose socket has the name of a listed plugin, as with go-pdk.
     pub(super) async fn find_users_servers(
@@ -68,15 +49,15 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> BTreeMap<PluginName, FoundServer> {
-        let mut last = self.found_servers.lock().await;
+        let mut last = self.runtime.found_servers().await;
         let worker_pids: Vec<i32> = tree.serving().map(|worker| worker.pid).collect();
         if last.worker_pids != worker_pids {
-            *last = LastLook {
+            *last = FoundServers {
                 worker_pids,
-                ..LastLook::default()
+                ..FoundServers::default()
             };
         }
-        if last.at.is_some_and(|at| at.elapsed() < INTERVAL) {
+        if last.searched_at.is_some_and(|at| at.elapsed() < INTERVAL) {
             return last.servers.clone();
         }
 
@@ -103,7 +84,7 @@ impl Kong {
                 last.servers.insert(plugin, found);
             }
         }
-        last.at = Some(Instant::now());
+        last.searched_at = Some(Instant::now());
         last.servers.clone()
     }
 

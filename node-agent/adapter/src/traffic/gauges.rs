@@ -12,17 +12,13 @@
 use std::time::Duration;
 
 use kctl_agent_core::gateway::{Pace, TrafficSample};
-use kctl_kong::admin_api::{self, AdminApi, ServerGauges};
-use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::admin_api::{self, ResponseCounters, ServerGauges};
 use kctl_kong::process::ProcessId;
 use kctl_log_format::Period;
-use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
 
-use super::has_proxy;
 use super::metrics::{SYNC_MS, Scrape};
-use crate::Kong;
 
 /// Time between two readings on an idle node that has an access log. They only serve to learn the
 /// idle level. The time is long because each reading costs Kong a connection to its database.
@@ -68,7 +64,7 @@ pub(super) enum Scraping {
 
 /// The results since the last sample, and the baselines that the next reading is compared with.
 #[derive(Debug, Default)]
-pub(crate) struct Readings {
+pub(super) struct Readings {
     pub(super) demand: Demand,
     /// The scrape since the last sample.
     pub(super) scrape: Option<Scrape>,
@@ -155,7 +151,7 @@ impl Readings {
 
     /// Readings are spaced out only on a node without traffic whose access log would show new
     /// requests.
-    fn is_reading_due(&self, pace: Pace) -> bool {
+    pub fn is_reading_due(&self, pace: Pace) -> bool {
         pace != Pace::Idle
             || !self.demand.log_shows_traffic
             || self
@@ -163,13 +159,13 @@ impl Readings {
                 .is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
     }
 
-    fn begin_reading(&mut self) {
+    pub fn begin_reading(&mut self) {
         self.reading_began_at = Some(Instant::now());
         self.uncounted_wait_since = self.reading_began_at;
     }
 
     /// Records the result of the reading in progress; `None` if Kong did not answer.
-    fn finish_reading(&mut self, gauges: Option<ServerGauges>) {
+    pub fn finish_reading(&mut self, gauges: Option<ServerGauges>) {
         let threshold = if gauges.is_some() {
             Duration::ZERO
         } else {
@@ -247,7 +243,27 @@ impl Readings {
         }
     }
 
-    fn is_scrape_due(&self, pace: Pace) -> bool {
+    /// Keeps the result of a scrape for the next sample; `counters` is `None` if it found none.
+    pub fn record_scrape(
+        &mut self,
+        counters: Option<ResponseCounters>,
+        started_at: Instant,
+        period: Period,
+        pace: Pace,
+    ) {
+        self.last_scrape = Some(ScrapeCost {
+            started_at,
+            duration: started_at.elapsed(),
+            has_counters: counters.is_some(),
+        });
+        self.scrape = Some(Scrape {
+            period,
+            counters,
+            is_during_change: is_during_change(pace),
+        });
+    }
+
+    pub fn is_scrape_due(&self, pace: Pace) -> bool {
         let is_urgent = match self.demand.scraping {
             Scraping::Never => return false,
             Scraping::Seldom if pace == Pace::Idle => return self.last_scrape.is_none(),
@@ -281,66 +297,6 @@ fn is_during_change(pace: Pace) -> bool {
 
 fn keep_minimum(minimum: &mut Option<u64>, value: u64) {
     *minimum = Some(minimum.unwrap_or(value).min(value));
-}
-
-impl Kong {
-    pub(super) async fn read_gauges_if_due(&self, pace: Pace) {
-        if !self.gauges.lock().is_reading_due(pace) {
-            return;
-        }
-        let Some(prepared) = self
-            .read_prepared_cached()
-            .ok()
-            .filter(|prepared| has_proxy(prepared))
-        else {
-            return;
-        };
-        let Some(api) = self
-            .status_api(&prepared)
-            .or_else(|| self.admin_api(&prepared))
-        else {
-            return;
-        };
-
-        self.gauges.lock().begin_reading();
-        let gauges = api.gauges().await;
-        self.gauges.lock().finish_reading(gauges);
-        if gauges.is_some() {
-            self.read_metrics(&prepared, &api, pace).await;
-        }
-    }
-
-    async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
-        let is_due = self.gauges.lock().is_scrape_due(pace);
-        if !is_due || !has_prometheus_plugin(prepared) {
-            return;
-        }
-
-        let started_at = Instant::now();
-        let earliest = Timestamp::now();
-        let counters = api.scrape_responses().await.ok().flatten();
-        let mut readings = self.gauges.lock();
-        readings.last_scrape = Some(ScrapeCost {
-            started_at,
-            duration: started_at.elapsed(),
-            has_counters: counters.is_some(),
-        });
-        readings.scrape = Some(Scrape {
-            period: Period {
-                earliest,
-                latest: Timestamp::now(),
-            },
-            counters,
-            is_during_change: is_during_change(pace),
-        });
-    }
-}
-
-fn has_prometheus_plugin(prepared: &KongEnv) -> bool {
-    let names = prepared.plugins().unwrap_or_default();
-    names
-        .iter()
-        .any(|name| name == "prometheus" || name == "bundled")
 }
 
 #[cfg(test)]

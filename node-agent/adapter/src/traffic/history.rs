@@ -14,16 +14,17 @@ use kctl_kong::process::{self, ProcessTree};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
+use super::listeners::has_proxy;
 use super::log_files::read_chunks;
 use super::responses::{AccessLog, Age, Lines, MAX_AGE_MS};
-use super::{Sampler, has_proxy};
+use super::sampler::Sampler;
 use crate::Kong;
 
 impl Kong {
     /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the
     /// first sample has read them.
     pub fn has_traffic_history(&self) -> bool {
-        let sampler = self.sampler.lock();
+        let sampler = self.traffic.sampler();
         let awaits_first_sample = sampler.worker_set.is_none();
         sampler.has_history || awaits_first_sample
     }
@@ -37,7 +38,7 @@ impl Kong {
         sample: &mut TrafficSample,
     ) -> LogHistory {
         let mut lines =
-            sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.routes.lock());
+            sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.traffic.routes());
         lines.batches.retain(|batch| batch.period.is_some());
         // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
         // Past lines are not compared with that log, so blame the upstream for all.

@@ -47,14 +47,17 @@ impl Kong {
             request = request.header(name, value);
         }
 
-        self.sampler
-            .lock()
+        self.traffic
+            .sampler()
             .probes
             .announce(&probe.path, Timestamp::now());
         match request.send().await {
             Ok(response) => {
                 let status = response.status().as_u16();
-                self.sampler.lock().probes.note_status(&probe.path, status);
+                self.traffic
+                    .sampler()
+                    .probes
+                    .note_status(&probe.path, status);
                 Ok(status)
             }
             Err(error) => Err(proxy

@@ -8,19 +8,19 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_agent_core::gateway::RouteSets;
+use kctl_kong::entities::config_cache;
 use kctl_rehearsal::route_table::{Miss, PluginScopes, RouteTable, Selection};
 use kctl_shared::routes::{RouteKey, RouteSelector, RouteWatches};
-
 use schedule::{Need, Outcome, Schedule};
 
 /// Kong's answer to a request that matches no route.
 const NOT_FOUND: u16 = 404;
 
 #[derive(Debug, Default)]
-pub(crate) struct Routes {
+pub(super) struct Routes {
     table: RouteTable,
     /// Identifies the configuration behind `table`, on a node without a database.
-    version: Option<reading::Version>,
+    version: Option<Version>,
     /// What the requests since the last reading call for.
     need: Cell<Need>,
     schedule: Schedule,
@@ -29,6 +29,14 @@ pub(crate) struct Routes {
     doubted: BTreeSet<RouteKey>,
     /// The changes whose routes may have had requests that count only for the node.
     crowded_watches: BTreeSet<String>,
+}
+
+/// Changes with the configuration of a node without a database.
+#[derive(Debug, PartialEq, Eq)]
+enum Version {
+    Hash(String),
+    Cache(config_cache::Version),
+    Files(u64),
 }
 
 /// The routes of one change.

@@ -24,7 +24,7 @@ use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
-use super::has_proxy;
+use super::listeners::has_proxy;
 use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
 use super::responses::{AccessLog, Age, Lines};
 use super::routes::Routes;
@@ -37,7 +37,7 @@ const MAX_PLUGIN_LINES: usize = 32;
 
 /// The open sources of traffic samples, each with the position up to which it was read.
 #[derive(Debug, Default)]
-pub(crate) struct Sampler {
+pub(super) struct Sampler {
     /// When a serving worker last crashed.
     pub crashed_at: Option<Instant>,
 

@@ -348,7 +348,11 @@ impl Kong {
             // No answer is a failure only if this Kong has a Status API.
             None if self.status_api(prepared).is_some() => {
                 let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
-                Err(self.database_outage.ongoing().unwrap_or(no_answer))
+                Err(self
+                    .runtime
+                    .database_outage()
+                    .ongoing()
+                    .unwrap_or(no_answer))
             }
             Some(Readiness::Ready | Readiness::Unknown) | None => Ok(()),
         }

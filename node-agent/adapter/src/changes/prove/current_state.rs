@@ -136,7 +136,7 @@ impl Kong {
     pub(crate) async fn prove_once_started(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         // Do not wait during a database outage: a Kong that has rejected a reload for that reason
         // does not become ready by itself.
-        let grace = if self.database_outage.affecting_clients().is_some() {
+        let grace = if self.runtime.database_outage().affecting_clients().is_some() {
             Duration::ZERO
         } else {
             READY_GRACE

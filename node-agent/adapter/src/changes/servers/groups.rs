@@ -4,52 +4,21 @@
 //! systemd ends all processes in a unit's group together. Without the move, a server would end with
 //! the agent's unit or with the caller of `--local`, while Kong still needs it.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessId;
 use kctl_kong::servers::Server;
 use kctl_shared::spec::Failure;
 
 use crate::Kong;
-
-/// What the agent remembers about its moves.
-#[derive(Debug, Default)]
-pub(crate) struct ServerGroups {
-    /// The last move of each server, by the server's directory. A move searches all processes, so
-    /// it is not repeated.
-    moves: BTreeMap<PathBuf, Move>,
-    /// The servers that Kong's master was to start in the last reload.
-    left_to_master: Vec<Server>,
-}
-
-/// An attempt to move a server into the control groups of `master`.
-#[derive(Debug)]
-struct Move {
-    master: ProcessId,
-    outcome: Result<(), Failure>,
-}
-
-impl ServerGroups {
-    /// Why the last move of `server` failed, if it did.
-    pub(super) fn failure(&self, server: &Server) -> Option<Failure> {
-        self.moves.get(&server.home())?.outcome.clone().err()
-    }
-
-    pub(super) fn forget(&mut self, home: &Path) {
-        self.moves.remove(home);
-        self.left_to_master.retain(|server| server.home() != home);
-    }
-}
+use crate::changes::server_groups::Move;
 
 impl Kong {
     /// Moves a running server to the groups of `master`, once.
     pub(super) async fn move_server_to_cgroups(&self, server: &Server, master: ProcessId) {
         let home = server.home();
         let last_master = self
-            .server_groups
-            .lock()
+            .changes
+            .server_groups()
             .moves
             .get(&home)
             .map(|last| last.master);
@@ -59,8 +28,8 @@ impl Kong {
 
         let server = server.clone();
         let outcome = run_blocking(move || server.join_control_groups(master.pid)).await;
-        self.server_groups
-            .lock()
+        self.changes
+            .server_groups()
             .moves
             .insert(home, Move { master, outcome });
     }
@@ -75,7 +44,7 @@ impl Kong {
         unused: Vec<Server>,
         master: ProcessId,
     ) -> Result<(), Failure> {
-        let left_last_time = std::mem::take(&mut self.server_groups.lock().left_to_master);
+        let left_last_time = std::mem::take(&mut self.changes.server_groups().left_to_master);
         let can_master_start = left_last_time
             .iter()
             .all(|server| server.listens_since().is_some());
@@ -92,7 +61,7 @@ impl Kong {
             Ok(to_stop)
         };
         let stopped = run_blocking(move_or_stop).await?;
-        self.server_groups.lock().left_to_master = stopped;
+        self.changes.server_groups().left_to_master = stopped;
         Ok(())
     }
 }

@@ -118,7 +118,7 @@ impl Kong {
                     "started the keeper of a plugin server again"
                 );
                 // Forget the last move into Kong's cgroups, so that it is repeated below.
-                self.server_groups.lock().forget(&server.home());
+                self.changes.server_groups().forget(&server.home());
             }
             // No keeper had to be started.
             Ok(false) => {}
@@ -128,7 +128,7 @@ impl Kong {
     }
 
     async fn remove_server(&self, home: PathBuf) -> Result<(), Failure> {
-        self.server_groups.lock().forget(&home);
+        self.changes.server_groups().forget(&home);
         run_blocking(move || servers::remove(&home)).await
     }
 }

@@ -19,7 +19,6 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
-use tokio::time::Instant;
 
 use crate::Kong;
 use crate::changes::prove::check_workers_loaded;
@@ -63,7 +62,8 @@ impl Kong {
 
         let is_unreachable =
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
-        observation.is_unresponsive = gave_up || (is_unreachable && self.has_broken_workers());
+        observation.is_unresponsive =
+            gave_up || (is_unreachable && self.traffic.has_broken_workers());
         self.observe_loaded_plugins(prepared, root, observation);
 
         // A certificate may be why the Status API did not answer.
@@ -87,7 +87,7 @@ impl Kong {
             Some(Readiness::NotReady(_)) => false,
             // The Status API cannot tell. Kong counts as ready if its plugins are known.
             Some(Readiness::Unknown) | None => {
-                observation.loaded.is_some() && self.database_outage.ongoing().is_none()
+                observation.loaded.is_some() && self.runtime.database_outage().ongoing().is_none()
             }
         };
     }
@@ -114,7 +114,7 @@ impl Kong {
         observation: &mut KongObservation,
     ) {
         // An outage of the database overrides any answer.
-        let root = match self.database_outage.ongoing() {
+        let root = match self.runtime.database_outage().ongoing() {
             Some(outage) => Some(Err(outage)),
             None => root,
         };
@@ -174,17 +174,14 @@ impl Kong {
     /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
     pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
         let readiness = self.status_api(prepared)?.readiness().await.ok();
-        *self.ready_at.lock() = (readiness == Some(Readiness::Ready)).then(Instant::now);
+        self.runtime.record_readiness(readiness.as_ref());
         readiness
     }
 
     /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a
     /// connection to its database.
     pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let was_ready = self
-            .ready_at
-            .lock()
-            .is_some_and(|at| at.elapsed() < READINESS_TTL);
+        let was_ready = self.runtime.was_ready_within(READINESS_TTL);
         if was_ready && prepared.home() == ConfigHome::Database {
             Some(Readiness::Ready)
         } else {

@@ -16,20 +16,13 @@ use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
-use super::super::has_proxy;
+use super::Version;
 use super::schedule::{Need, Outcome};
 use crate::Kong;
+use crate::traffic::listeners::has_proxy;
 
 /// A node whose last request is older than this counts as idle when the agent starts.
 const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
-
-/// Changes with the configuration of a node without a database.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Version {
-    Hash(String),
-    Cache(config_cache::Version),
-    Files(u64),
-}
 
 impl Kong {
     pub(crate) async fn read_routes_if_log_is_recent(&self) {
@@ -37,7 +30,7 @@ impl Kong {
             .find_age_of_last_request()
             .is_some_and(|age| age < RECENT_TRAFFIC)
         {
-            self.routes.lock().raise_need(Need::Traffic);
+            self.traffic.routes().raise_need(Need::Traffic);
             self.read_routes_if_due(&RouteWatches::new()).await;
         }
     }
@@ -52,18 +45,18 @@ impl Kong {
     }
 
     pub(crate) async fn read_routes_if_due(&self, watches: &RouteWatches) {
-        let need = self.routes.lock().find_need(watches);
-        if !self.routes.lock().schedule.is_due(need, Instant::now()) {
+        let need = self.traffic.routes().find_need(watches);
+        if !self.traffic.routes().schedule.is_due(need, Instant::now()) {
             return;
         }
         let Ok(prepared) = self.read_prepared_cached() else {
             return self
-                .routes
-                .lock()
+                .traffic
+                .routes()
                 .note_failure(watches, "Kong's settings cannot be read");
         };
         if !has_proxy(&prepared) {
-            self.routes.lock().replace_table(
+            self.traffic.routes().replace_table(
                 RouteTable::default(),
                 watches,
                 &PluginScopes::default(),
@@ -72,11 +65,11 @@ impl Kong {
         }
         // The reading stays due, so it follows as soon as the obstacle is gone.
         if let Some(obstacle) = self.find_obstacle_to_routes(&prepared) {
-            return self.routes.lock().note_failure(watches, obstacle);
+            return self.traffic.routes().note_failure(watches, obstacle);
         }
 
         let result = self.read_routes(&prepared, watches, need).await;
-        let mut routes = self.routes.lock();
+        let mut routes = self.traffic.routes();
         let outcome = result.unwrap_or_else(|failure| {
             tracing::debug!("cannot read Kong's routes: {}", failure.message);
             routes.note_failure(watches, &describe_briefly(failure));
@@ -91,7 +84,7 @@ impl Kong {
             Some("Kong is older than 1.0")
         } else if self.running_processes().is_err() {
             Some("Kong is not running")
-        } else if self.database_outage.ongoing().is_some() {
+        } else if self.runtime.database_outage().ongoing().is_some() {
             Some("Kong cannot reach its database")
         } else {
             None
@@ -106,7 +99,9 @@ impl Kong {
     ) -> Result<Outcome, Failure> {
         // The version comes first, so that a change during the reading causes another one.
         let version = self.read_config_version(prepared).await;
-        if need.accepts_same_version() && version.is_some() && version == self.routes.lock().version
+        if need.accepts_same_version()
+            && version.is_some()
+            && version == self.traffic.routes().version
         {
             return Ok(Outcome::SameVersion);
         }
@@ -124,7 +119,7 @@ impl Kong {
             self.read_table(&workspaces, router, watches).await?
         };
         if outcome != Outcome::Skipped {
-            self.routes.lock().version = version;
+            self.traffic.routes().version = version;
         }
         Ok(outcome)
     }
@@ -137,20 +132,20 @@ impl Kong {
         watches: &RouteWatches,
     ) -> Result<Outcome, Failure> {
         let plugins = PluginScopes::read(workspaces, watches).await?;
-        let is_idle = self.routes.lock().need.get() == Need::Nothing;
+        let is_idle = self.traffic.routes().need.get() == Need::Nothing;
         if is_idle
             && watches
                 .values()
                 .all(|selector| plugins.selects_nothing(selector))
         {
-            self.routes.lock().look_up(watches, &plugins);
+            self.traffic.routes().look_up(watches, &plugins);
             return Ok(Outcome::Skipped);
         }
 
         let inventory = Inventory::read(workspaces, router).await?;
         let row_count = inventory.row_count() + plugins.row_count();
         let table = run_blocking(move || Ok(RouteTable::new(inventory))).await?;
-        let mut routes = self.routes.lock();
+        let mut routes = self.traffic.routes();
         routes.schedule.row_count = row_count;
         Ok(routes.replace_table(table, watches, &plugins))
     }

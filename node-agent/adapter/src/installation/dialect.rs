@@ -17,51 +17,18 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::Installation;
 use kctl_kong::installation::distribution::Distribution;
-use kctl_kong::process::{ProcessId, ProcessTree};
+use kctl_kong::process::ProcessTree;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongLibraries};
 
+use super::version_answer::{Stamp, Stamped, VersionAnswer};
 use crate::Kong;
-
-/// Identifies the files and the master that an answer is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
-    files: u64,
-    master: Option<ProcessId>,
-}
-
-/// A cached value, with the stamp of the files that it came from.
-#[derive(Clone, Debug)]
-struct Stamped<T> {
-    stamp: u64,
-    value: T,
-}
-
-/// The answer of `kong version`, with the stamp for which it is valid.
-#[derive(Debug)]
-pub(crate) struct VersionAnswer {
-    installation: Installation,
-    /// `None` makes the next detection ask again: a later `kong version` has failed, or
-    /// [`Kong::warm_up`] has not got the distribution.
-    stamp: Option<Stamp>,
-    dialect: Dialect,
-    distribution: Option<Stamped<Distribution>>,
-    shipped: Option<Stamped<Arc<KongLibraries>>>,
-}
-
-impl VersionAnswer {
-    fn has_distribution_for(&self, stamp: Stamp) -> bool {
-        self.distribution
-            .as_ref()
-            .is_some_and(|cached| cached.stamp == stamp.files)
-    }
-}
 
 impl Kong {
     /// The cached dialect. Before the first detection, it is that of the newest Kong.
     pub(crate) fn dialect(&self) -> Dialect {
-        self.version_answer
-            .lock()
+        self.installation
+            .version_answer()
             .as_ref()
             .map_or_else(Dialect::default, |answer| answer.dialect.clone())
     }
@@ -72,7 +39,7 @@ impl Kong {
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
     /// `KONG_VERSION_UNSUPPORTED`.
     pub(crate) async fn detect_version(&self) -> Result<Dialect, Failure> {
-        if let Some(answer) = &*self.version_answer.lock()
+        if let Some(answer) = &*self.installation.version_answer()
             && answer.stamp == Some(self.stamp(&answer.installation))
         {
             return Ok(answer.dialect.clone());
@@ -81,7 +48,7 @@ impl Kong {
     }
 
     /// As [`Self::detect_version`], but always runs the command.
-    pub(super) async fn redetect_version(&self) -> Result<Dialect, Failure> {
+    pub(crate) async fn redetect_version(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
         let stamp = self.stamp(&installation);
         let dialect = self
@@ -99,7 +66,7 @@ impl Kong {
 
         // Asking for the distribution costs more, so reuse the previous one. It also stays if the
         // query for a newer one fails.
-        if let Some(previous) = &*self.version_answer.lock()
+        if let Some(previous) = &*self.installation.version_answer()
             && previous.dialect.version == answer.dialect.version
         {
             answer.distribution.clone_from(&previous.distribution);
@@ -120,12 +87,12 @@ impl Kong {
         }
 
         let dialect = answer.dialect.clone();
-        *self.version_answer.lock() = Some(answer);
+        *self.installation.version_answer() = Some(answer);
         Ok(dialect)
     }
 
     fn invalidate_version(&self) {
-        if let Some(answer) = &mut *self.version_answer.lock() {
+        if let Some(answer) = &mut *self.installation.version_answer() {
             answer.stamp = None;
         }
     }
@@ -154,7 +121,7 @@ impl Kong {
             let Ok(dialect) = self.run_version().await else {
                 return;
             };
-            *self.version_answer.lock() = Some(VersionAnswer {
+            *self.installation.version_answer() = Some(VersionAnswer {
                 installation,
                 stamp: None,
                 dialect,
@@ -169,7 +136,8 @@ impl Kong {
         let ((), distribution) = tokio::join!(version, self.query_distribution(&newest));
 
         // The cached answer gets its stamp, and so becomes valid, only if both commands succeeded.
-        if let (Some(answer), Some(distribution)) = (&mut *self.version_answer.lock(), distribution)
+        if let (Some(answer), Some(distribution)) =
+            (&mut *self.installation.version_answer(), distribution)
         {
             answer.dialect.bundled = distribution.bundled.clone();
             answer.stamp = Some(stamp);
@@ -201,8 +169,8 @@ impl Kong {
 
     /// When Kong's files were installed or last replaced.
     pub(crate) fn installed_at(&self) -> SystemTime {
-        self.version_answer
-            .lock()
+        self.installation
+            .version_answer()
             .as_ref()
             .map_or(SystemTime::UNIX_EPOCH, |answer| {
                 answer.installation.changed_at()
@@ -210,16 +178,16 @@ impl Kong {
     }
 
     /// A number that changes with Kong's files, and with the rocks in its tree.
-    pub(super) fn installation_stamp(&self) -> u64 {
-        let cache = self.version_answer.lock();
+    pub(crate) fn installation_stamp(&self) -> u64 {
+        let cache = self.installation.version_answer();
         cache.as_ref().map_or(0, |answer| {
             answer.installation.stamp() ^ answer.installation.rocks_stamp()
         })
     }
 
     /// The rocks and modules that Kong ships. Reads them again only after its tree changed.
-    pub(super) fn shipped(&self) -> Arc<KongLibraries> {
-        let Some(answer) = &mut *self.version_answer.lock() else {
+    pub(crate) fn shipped(&self) -> Arc<KongLibraries> {
+        let Some(answer) = &mut *self.installation.version_answer() else {
             return Arc::default();
         };
         let stamp = answer.installation.rocks_stamp();

@@ -1,0 +1,60 @@
+//! Passes findings from changes to observations.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kctl_agent_core::gateway::Intent;
+use kctl_shared::configs::DroppedValues;
+use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
+
+/// Findings of earlier changes and preflights, which later observations report to users.
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    /// What still keeps Kong from starting after the last fix.
+    start_obstacle: Mutex<Option<Failure>>,
+    /// What the last preflight could not check.
+    skipped_checks: Mutex<Option<Failure>>,
+    /// The configured values for which the latest releases have no field, to report to users.
+    dropped_values: Mutex<Vec<DroppedValues>>,
+    /// The last change was the first on this node, and Kong's start command was not visible. The
+    /// agent then warns that a `KONG_PLUGINS` in that command could override kong.conf.
+    start_unseen: AtomicBool,
+}
+
+impl Notices {
+    pub fn set_start_obstacle(&self, obstacle: Option<Failure>) {
+        *self.start_obstacle.lock() = obstacle;
+    }
+
+    pub fn set_skipped_checks(&self, warning: Option<Failure>) {
+        *self.skipped_checks.lock() = warning;
+    }
+
+    /// The obstacle to Kong's start, and the skipped checks.
+    pub fn warnings(&self) -> impl Iterator<Item = Failure> {
+        let start_obstacle = self.start_obstacle.lock().clone();
+        let skipped_checks = self.skipped_checks.lock().clone();
+        start_obstacle.into_iter().chain(skipped_checks)
+    }
+
+    /// Replaces the reports about the plugins that `intent` changes.
+    pub fn replace_dropped_values(&self, intent: &Intent, reports: Vec<DroppedValues>) {
+        let mut reported = self.dropped_values.lock();
+        for plugin in intent.operations.keys() {
+            reported.retain(|values| values.plugin != plugin.as_str());
+        }
+        reported.extend(reports);
+    }
+
+    pub fn dropped_values(&self) -> Vec<DroppedValues> {
+        self.dropped_values.lock().clone()
+    }
+
+    pub fn set_start_unseen(&self, is_unseen: bool) {
+        self.start_unseen.store(is_unseen, Ordering::Relaxed);
+    }
+
+    pub fn is_start_unseen(&self) -> bool {
+        self.start_unseen.load(Ordering::Relaxed)
+    }
+}

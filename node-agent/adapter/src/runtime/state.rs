@@ -1,0 +1,88 @@
+//! What the adapter keeps in memory between observations of the running Kong.
+//!
+//! A *plugin server* is the process of a plugin that is not written in Lua.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kctl_kong::admin_api::{LastOutage, Readiness};
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, FoundServer};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use super::upgrade_watch::UpgradeWatch;
+
+#[derive(Debug, Default)]
+pub(crate) struct RuntimeState {
+    /// When Kong last said that it is ready, unless it was reloaded since.
+    ready_at: Mutex<Option<Instant>>,
+    database_outage: LastOutage,
+    server_outages: tokio::sync::Mutex<ServerOutages>,
+    found_servers: tokio::sync::Mutex<FoundServers>,
+    /// Whether another version of Kong was installed while this one runs.
+    upgrade: Mutex<UpgradeWatch>,
+}
+
+/// The last check for plugin servers that are down.
+#[derive(Debug, Default)]
+pub(super) struct ServerOutages {
+    pub checked_at: Option<Instant>,
+    pub failures: Vec<Failure>,
+}
+
+/// The last search for plugin servers that the user has set up without kctl.
+#[derive(Debug, Default)]
+pub(super) struct FoundServers {
+    pub searched_at: Option<Instant>,
+    /// Kong learns priorities only at a reload, which replaces these workers.
+    pub worker_pids: Vec<i32>,
+    pub priorities: BTreeMap<PluginName, Priority>,
+    pub servers: BTreeMap<PluginName, FoundServer>,
+}
+
+/// The priority of the plugin of such a server.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Priority {
+    Known(i32),
+    /// The server was asked without the variables of Kong's master, which may change its answer.
+    Likely(i32),
+    Unknown,
+}
+
+impl RuntimeState {
+    /// The latest outage of the database that a request to Kong's APIs has met.
+    pub(crate) fn database_outage(&self) -> &LastOutage {
+        &self.database_outage
+    }
+
+    /// See [`UpgradeWatch::explain`].
+    pub(crate) fn explain_by_upgrade(&self, failure: Failure) -> Failure {
+        self.upgrade.lock().explain(failure)
+    }
+
+    pub(crate) fn forget_readiness(&self) {
+        *self.ready_at.lock() = None;
+    }
+
+    /// `None` means that Kong did not answer.
+    pub(super) fn record_readiness(&self, readiness: Option<&Readiness>) {
+        *self.ready_at.lock() = (readiness == Some(&Readiness::Ready)).then(Instant::now);
+    }
+
+    pub(super) fn was_ready_within(&self, period: Duration) -> bool {
+        self.ready_at.lock().is_some_and(|at| at.elapsed() < period)
+    }
+
+    pub(super) fn upgrade(&self) -> MutexGuard<'_, UpgradeWatch> {
+        self.upgrade.lock()
+    }
+
+    pub(super) async fn server_outages(&self) -> tokio::sync::MutexGuard<'_, ServerOutages> {
+        self.server_outages.lock().await
+    }
+
+    pub(super) async fn found_servers(&self) -> tokio::sync::MutexGuard<'_, FoundServers> {
+        self.found_servers.lock().await
+    }
+}

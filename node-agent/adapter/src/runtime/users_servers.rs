@@ -1,5 +1,9 @@
-//! Finds how the plugin servers run that were set up without kctl, so that a takeover can keep
-//! their priority and arguments.
+//! Describes the plugin servers that the user has set up without kctl. A *plugin server* is the
+//! process of a plugin in Go, which Kong calls through a Unix socket.
+//!
+//! In a *takeover* (`kctl plugin install --replace`), kctl replaces such a server with its own. It
+//! keeps the priority and the arguments that are found here, and shows the warnings about what it
+//! cannot keep. `prepared` has the settings that `kong prepare` last wrote.
 
 mod arguments;
 
@@ -23,7 +27,7 @@ use super::servers::INTERVAL;
 use super::state::{FoundServers, Priority};
 use crate::Kong;
 
-/// A query delays the agent's observation.
+/// The time limit for a server's query command. It is short, because the agent's loop waits.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Variables that a shell, OpenResty or systemd gives every process.
@@ -43,7 +47,7 @@ const AMBIENT_VARIABLES: [&str; 12] = [
 ];
 
 impl Kong {
-    /// The user's servers whose socket has the name of a listed plugin, as with go-pdk.
+    /// The user's servers, by plugin. Repeats the search after a reload, or after [`INTERVAL`].
     pub(super) async fn find_users_servers(
         &self,
         prepared: &KongEnv,
@@ -63,31 +67,25 @@ impl Kong {
 
         let listed = prepared.plugins().unwrap_or_default();
         for server in plugin_servers::of(prepared) {
-            let name = server
-                .socket
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-            if let Ok(plugin) = PluginName::parse(&name)
-                && listed.contains(&name)
-                && !is_own(&server.name)
-            {
-                let priority = match last.priorities.get(&plugin) {
-                    Some(priority) => *priority,
-                    None => self.find_priority(&server, &plugin, prepared, tree).await,
-                };
-                let found = self
-                    .describe_server(&server, &plugin, priority, prepared.role())
-                    .await;
-                last.priorities.insert(plugin.clone(), priority);
-                last.servers.insert(plugin, found);
-            }
+            let Some(plugin) = find_users_plugin(&server, &listed) else {
+                continue;
+            };
+            let priority = match last.priorities.get(&plugin) {
+                Some(priority) => *priority,
+                None => self.find_priority(&server, &plugin, prepared, tree).await,
+            };
+            let found = self
+                .describe_server(&server, &plugin, priority, prepared.role())
+                .await;
+            last.priorities.insert(plugin.clone(), priority);
+            last.servers.insert(plugin, found);
         }
         last.searched_at = Some(Instant::now());
         last.servers.clone()
     }
 
+    /// Asks the Admin API. Without an answer, runs the server's *query command*, with which Kong
+    /// itself learns about the plugin.
     async fn find_priority(
         &self,
         server: &PluginServer,
@@ -135,38 +133,50 @@ impl Kong {
                 "kctl cannot read Kong's variables; without them, {plugin} has the priority {number}"
             ));
         }
-        // A control plane runs no server.
-        if role == KongRole::ControlPlane {
-            return found;
+        // In Kong's hybrid mode, a control plane runs no server.
+        if role != KongRole::ControlPlane {
+            self.describe_process(server, plugin, &mut found).await;
         }
+        found
+    }
 
-        // The process shows its arguments, whichever script or unit has started it.
+    /// Adds the server's arguments to `found`, and warnings about its directory and variables.
+    async fn describe_process(
+        &self,
+        server: &PluginServer,
+        plugin: &PluginName,
+        found: &mut FoundServer,
+    ) {
         let process = find_listener(&self.working_dir().join(&server.socket)).await;
         let directory = process
             .as_ref()
             .and_then(|process| process.cwd().ok())
             .unwrap_or_else(|| self.working_dir());
-        let command = process
-            .as_ref()
-            .and_then(arguments::read_command)
-            .or_else(|| arguments::split_command(server.start.as_deref()?, plugin));
+        // A server in `/` is unlikely to depend on its directory: daemons start there by default.
         if directory != Path::new("/") {
             found.warnings.push(format!(
                 "the new server does not run in {}, where the present one may read files",
                 directory.display()
             ));
         }
-        if let Some(command) = command {
-            let args = arguments::make_portable(&command, &directory);
-            found.args = arguments::mask_secrets(&args);
-            found.has_all_args = found.args == args;
+
+        if let Some(command) = find_command(process.as_ref(), server, plugin) {
+            let real_args = arguments::make_portable(&command, &directory);
+            let reported_args = arguments::mask_secrets(&real_args);
+            // A takeover cannot reuse the reported arguments if a secret is missing from them.
+            let is_any_masked = reported_args != real_args;
+            found.has_all_args = !is_any_masked;
+            found.args = reported_args;
         }
-        found
-            .warnings
-            .extend(process.and_then(|process| self.describe_lost_variables(&process, plugin)));
-        found
+
+        if let Some(process) = &process {
+            found
+                .warnings
+                .extend(self.describe_lost_variables(process, plugin));
+        }
     }
 
+    /// A warning about the variables of `process` that kctl's server would not get, if any.
     fn describe_lost_variables(&self, process: &Process, plugin: &PluginName) -> Option<String> {
         let kept = self.pick_server_variables(plugin, &self.identity().likely_variables());
         let mut lost: Vec<String> = utf8_variables(process.environ().ok()?)
@@ -175,13 +185,41 @@ impl Kong {
             .filter(|name| !belongs_to_process(name) && !AMBIENT_VARIABLES.contains(&name.as_str()))
             .collect();
         lost.sort();
-        (!lost.is_empty()).then(|| format!(
-            "the new server lacks the variables {}; set them in the agent's [kong.server_env.{plugin}]",
+        if lost.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the new server lacks the variables {}; \
+             set them in the agent's [kong.server_env.{plugin}]",
             lost.join(", ")
         ))
     }
 }
 
+/// The plugin among the `listed` ones that `server` runs; `None` for a server of kctl. Kong's
+/// library for Go names the socket after the plugin.
+fn find_users_plugin(server: &PluginServer, listed: &[String]) -> Option<PluginName> {
+    let is_managed_by_kctl = is_own(&server.name);
+    let name = server.socket.file_stem()?.to_string_lossy().into_owned();
+    if is_managed_by_kctl || !listed.contains(&name) {
+        return None;
+    }
+    PluginName::parse(&name).ok()
+}
+
+/// The server's command line. A running process shows it, whichever script or unit has started
+/// it. Otherwise it comes from the start command in Kong's settings.
+fn find_command(
+    process: Option<&Process>,
+    server: &PluginServer,
+    plugin: &PluginName,
+) -> Option<Vec<String>> {
+    process
+        .and_then(arguments::read_command)
+        .or_else(|| arguments::split_command(server.start.as_deref()?, plugin))
+}
+
+/// The process that listens on `socket`.
 async fn find_listener(socket: &Path) -> Option<Process> {
     let stream = UnixStream::connect(socket).await.ok()?;
     Process::new(stream.peer_cred().ok()?.pid()?).ok()

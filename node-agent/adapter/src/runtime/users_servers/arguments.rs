@@ -15,7 +15,7 @@ const SECRET_WORDS: [&str; 9] = [
 /// So many letters and digits in a row are more likely a key than a word.
 const OPAQUE_LEN: usize = 20;
 
-/// Unlike [`Process::cmdline`], this keeps empty arguments.
+/// The command line of a process. Unlike [`Process::cmdline`], this keeps empty arguments.
 pub(super) fn read_command(process: &Process) -> Option<Vec<String>> {
     let line = fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).ok()?;
     Some(
@@ -43,7 +43,8 @@ pub(super) fn make_portable(command: &[String], directory: &Path) -> Vec<String>
         let (flag, value) = split_flag(word);
         // Go accepts a flag with two dashes too.
         if flag.trim_matches(['-', '=']) == PREFIX_FLAG.trim_start_matches('-') {
-            if !flag.ends_with('=') {
+            let is_value_in_next_word = !flag.ends_with('=');
+            if is_value_in_next_word {
                 words.next();
             }
             continue;
@@ -60,7 +61,7 @@ pub(super) fn make_portable(command: &[String], directory: &Path) -> Vec<String>
     args
 }
 
-/// Every viewer can read a node's status.
+/// Replaces each value that may be a secret, because every viewer can read a node's status.
 pub(super) fn mask_secrets(args: &[String]) -> Vec<String> {
     let mut last_flag = String::new();
     let mut masked = Vec::new();
@@ -79,8 +80,9 @@ pub(super) fn mask_secrets(args: &[String]) -> Vec<String> {
 fn may_be_secret(flag: &str, value: &str) -> bool {
     let text = format!("{flag} {}", value.to_ascii_lowercase());
     let mut runs = value.split(|c: char| !c.is_ascii_alphanumeric());
+    let may_be_url_with_password = value.contains('@');
     SECRET_WORDS.iter().any(|word| text.contains(word))
-        || value.contains('@')
+        || may_be_url_with_password
         || runs.any(|run| run.len() >= OPAQUE_LEN)
 }
 

@@ -200,8 +200,8 @@ impl sources::RouteLookup for routes::Routes {
         self.find_by_label(label)
     }
 
-    fn match_by_host(&self) -> bool {
-        self.match_by_host()
+    fn matches_by_host(&self) -> bool {
+        self.matches_by_host()
     }
 
     fn list_groups(&self) -> handover::Groups {

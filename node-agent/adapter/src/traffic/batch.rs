@@ -3,6 +3,7 @@
 use kctl_agent_core::gateway::Answers;
 use kctl_log_format::Period;
 use kctl_shared::routes::{RouteCounts, RouteKey};
+use kctl_shared::time::Timestamp;
 
 /// Responses of one route and one period.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,6 +18,11 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Whether all responses are known to be from `moment` or later.
+    pub fn begins_at_or_after(&self, moment: Timestamp) -> bool {
+        self.period.is_some_and(|period| period.earliest >= moment)
+    }
+
     /// Puts up to `limit` gateway errors down to an upstream. Returns their number.
     pub fn blame_upstream(&mut self, limit: u32) -> u32 {
         let count = self.gateway_errors.min(limit);

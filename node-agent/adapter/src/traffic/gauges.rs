@@ -53,6 +53,7 @@ pub(super) struct Demand {
     pub scraping: Scraping,
 }
 
+/// How often `/metrics` is needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scraping {
     #[default]
@@ -263,6 +264,14 @@ impl Readings {
         });
     }
 
+    /// Whether the scrape is overdue from which the responses of new workers are counted.
+    fn lacks_baseline_for_new_workers(&self, last: ScrapeCost) -> bool {
+        self.workers_changed_at.is_some_and(|at| {
+            let due_at = at + METRICS_BASELINE_DELAY;
+            last.started_at < due_at && due_at <= Instant::now()
+        })
+    }
+
     pub fn is_scrape_due(&self, pace: Pace) -> bool {
         let is_urgent = match self.demand.scraping {
             Scraping::Never => return false,
@@ -274,10 +283,7 @@ impl Readings {
         let Some(last) = self.last_scrape else {
             return true;
         };
-        let lacks_baseline = self.workers_changed_at.is_some_and(|at| {
-            let due_at = at + METRICS_BASELINE_DELAY;
-            last.started_at < due_at && due_at <= Instant::now()
-        });
+        let lacks_baseline = self.lacks_baseline_for_new_workers(last);
         if lacks_baseline && last.has_counters && self.demand.scraping != Scraping::Seldom {
             return true;
         }

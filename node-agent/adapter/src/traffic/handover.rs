@@ -4,6 +4,9 @@
 //! The log counts routes that differ only by host together, as a *group*. The metrics tell them
 //! apart, but may not cover them. So a group is *handed over* to the metrics once these have shown
 //! each of its routes, and about as many responses as the log. All other routes stay with the log.
+//!
+//! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
+//! them. A *key* identifies either a route or a group.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +23,8 @@ const HALF_LIFE_MS: u64 = 10_000;
 const MIN_LINES_TO_TAKE_BACK: u64 = 10;
 /// For how long scrapes are frequent after the first lines, so that routes get their own past soon.
 const FIRST_HURRY_MS: u64 = 6_000;
+/// The same after a handover: the next scrapes overlap with counted lines, and are dropped.
+const HANDOVER_HURRY_MS: u64 = 3 * SYNC_MS;
 /// The figures start over at this many keys, because those of deleted routes would pile up.
 pub(super) const MAX_KEYS: usize = 50_000;
 
@@ -34,11 +39,13 @@ pub(super) struct Handover {
     logged: BTreeMap<RouteKey, u64>,
     scraped: BTreeMap<RouteKey, u64>,
     halved_at: Timestamp,
+    /// The keys of the groups that the metrics count.
     handed_over: BTreeSet<RouteKey>,
     /// Since when the metrics are the source of each route.
     scraped_since: BTreeMap<RouteKey, Timestamp>,
     /// The routes and groups whose lines the metrics repeat.
     superseded: BTreeSet<RouteKey>,
+    /// Until then, scrapes should be frequent.
     hurry_until: Option<Timestamp>,
 }
 
@@ -51,15 +58,16 @@ impl Handover {
         self.hurry_until.is_some_and(|until| now < until)
     }
 
-    /// Returns each response from its source.
+    /// Returns the scraped responses of the routes that are handed over, and the logged ones of
+    /// all others. Also counts both, for [`Self::review`].
     pub fn merge(
         &mut self,
         mut logged: Vec<Batch>,
         scraped: Vec<Batch>,
         now: Timestamp,
     ) -> Vec<Batch> {
-        add(&mut self.logged, &logged);
-        add(&mut self.scraped, &scraped);
+        add_responses(&mut self.logged, &logged);
+        add_responses(&mut self.scraped, &scraped);
         if !self.logged.is_empty() {
             self.hurry_until.get_or_insert(now.plus_ms(FIRST_HURRY_MS));
         }
@@ -71,9 +79,7 @@ impl Handover {
         });
         logged.extend(scraped.into_iter().filter(|batch| {
             let since = batch.route.and_then(|key| self.scraped_since.get(&key));
-            since
-                .zip(batch.period)
-                .is_some_and(|(since, period)| period.earliest >= *since)
+            since.is_some_and(|since| batch.begins_at_or_after(*since))
         }));
         logged
     }
@@ -83,20 +89,20 @@ impl Handover {
     pub fn review(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
         self.choose_groups(groups, is_during_change, now);
 
-        let parts_in_use = resolve_groups(self.handed_over.clone(), groups);
+        let scraped_routes = resolve_groups(self.handed_over.clone(), groups);
         self.scraped_since
-            .retain(|route, _| parts_in_use.contains(route));
-        for route in &parts_in_use {
+            .retain(|route, _| scraped_routes.contains(route));
+        for route in &scraped_routes {
             self.scraped_since.entry(*route).or_insert(now);
         }
 
         // A route may have requests outside its group too, and the metrics count them all.
-        self.superseded = add_whole_groups(parts_in_use, groups);
+        self.superseded = add_whole_groups(scraped_routes, groups);
         self.is_complete = self.is_active()
             && self
                 .list_logged_outside(&self.superseded, groups)
                 .is_empty();
-        self.age(now);
+        self.halve_counts_if_due(now);
     }
 
     /// The groups that have had lines, and are not in `keys`.
@@ -112,42 +118,66 @@ impl Handover {
             .collect()
     }
 
+    /// Decides anew which groups are handed over.
     fn choose_groups(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
-        let routes: BTreeSet<_> = self.scraped.keys().copied().collect();
-        let covered = add_whole_groups(routes.clone(), groups);
-        // A route that is also in a group that stays with the log would be counted twice.
-        let staying = resolve_groups(self.list_logged_outside(&covered, groups), groups);
-        let eligible = add_whole_groups(&routes - &staying, groups);
+        // A group is *covered* if the metrics have shown all its routes.
+        let routes_in_metrics: BTreeSet<_> = self.scraped.keys().copied().collect();
+        let covered = add_whole_groups(routes_in_metrics.clone(), groups);
+        // It is *eligible* if it also shares no route with a group that stays with the log. Such a
+        // route would be counted twice.
+        let routes_in_log = resolve_groups(self.list_logged_outside(&covered, groups), groups);
+        let eligible = add_whole_groups(&routes_in_metrics - &routes_in_log, groups);
 
-        let former = std::mem::take(&mut self.handed_over);
-        let mut sums = self.scraped.clone();
+        let handed_over_before = std::mem::take(&mut self.handed_over);
+        let mut scraped_by_key = self.scraped.clone();
         for (key, parts) in groups {
-            let scraped: u64 = parts.iter().filter_map(|part| sums.get(part)).sum();
-            sums.insert(*key, scraped);
-            let logged = self.logged.get(key).copied().unwrap_or_default();
-            if former.contains(key) && covered.contains(key) {
-                if logged < MIN_LINES_TO_TAKE_BACK || 3 * scraped >= logged {
+            let responses = ResponseCounts {
+                logged: self.logged.get(key).copied().unwrap_or_default(),
+                scraped: parts
+                    .iter()
+                    .filter_map(|part| scraped_by_key.get(part))
+                    .sum(),
+            };
+            // This group may be a part of a later one.
+            scraped_by_key.insert(*key, responses.scraped);
+
+            if handed_over_before.contains(key) && covered.contains(key) {
+                if !responses.metrics_miss_most() {
                     self.handed_over.insert(*key);
                 }
-            } else if !is_during_change
-                && eligible.contains(key)
-                && logged > 0
-                && 4 * scraped >= 3 * logged
-            {
+            } else if !is_during_change && eligible.contains(key) && responses.metrics_have_most() {
                 self.handed_over.insert(*key);
-                // The next differences overlap with lines that were counted, and are dropped.
-                self.hurry_until = self.hurry_until.max(Some(now.plus_ms(3 * SYNC_MS)));
+                self.hurry_until = self.hurry_until.max(Some(now.plus_ms(HANDOVER_HURRY_MS)));
             }
         }
     }
 
-    fn age(&mut self, now: Timestamp) {
+    fn halve_counts_if_due(&mut self, now: Timestamp) {
         if now.0.abs_diff(self.halved_at.0) >= HALF_LIFE_MS {
             self.halved_at = now;
             for count in self.logged.values_mut().chain(self.scraped.values_mut()) {
                 *count /= 2;
             }
         }
+    }
+}
+
+/// The recent responses of one group, according to each source. The two rules are far apart, so
+/// that a group does not switch back and forth.
+struct ResponseCounts {
+    logged: u64,
+    scraped: u64,
+}
+
+impl ResponseCounts {
+    /// The metrics have at least three quarters of the logged responses.
+    fn metrics_have_most(&self) -> bool {
+        self.logged > 0 && 4 * self.scraped >= 3 * self.logged
+    }
+
+    /// The metrics have less than a third of them.
+    fn metrics_miss_most(&self) -> bool {
+        self.logged >= MIN_LINES_TO_TAKE_BACK && 3 * self.scraped < self.logged
     }
 }
 
@@ -174,7 +204,7 @@ fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &Groups) -> BTreeSet<Rou
     keys
 }
 
-fn add(sums: &mut BTreeMap<RouteKey, u64>, batches: &[Batch]) {
+fn add_responses(sums: &mut BTreeMap<RouteKey, u64>, batches: &[Batch]) {
     if sums.len() > MAX_KEYS {
         sums.clear();
     }

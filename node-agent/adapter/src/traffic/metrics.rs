@@ -51,10 +51,13 @@ pub(super) struct Metrics {
     pub routes: BTreeSet<RouteKey>,
     /// The last counters, and when their scrape began.
     previous: Option<(Timestamp, ResponseCounters)>,
+    /// How many scrapes in a row have failed.
     failures: u32,
     window: Window,
 }
 
+/// Since the coverage was last judged: the time, the requests that another source has counted,
+/// and the answers in the metrics.
 #[derive(Debug, Default)]
 struct Window {
     ms: u64,
@@ -64,7 +67,7 @@ struct Window {
 
 impl Metrics {
     /// Notes requests that another source has counted.
-    pub fn expect(&mut self, requests: u64) {
+    pub fn record_requests(&mut self, requests: u64) {
         if self.previous.is_some() {
             self.window.requests += requests;
         }
@@ -87,10 +90,10 @@ impl Metrics {
         self.has_times = counters.has_times();
 
         let previous = self.previous.take();
-        if previous
+        let had_statuses = previous
             .as_ref()
-            .is_none_or(|(_, earlier)| !earlier.has_statuses())
-        {
+            .is_some_and(|(_, earlier)| earlier.has_statuses());
+        if !had_statuses {
             // Counters that have just appeared are trusted until a window shows otherwise.
             self.coverage = if counters.has_statuses() {
                 Coverage::Most
@@ -100,24 +103,21 @@ impl Metrics {
             self.window = Window::default();
         }
         let batches = previous.map(|(previous_at, earlier)| {
+            // The previous scrape may have lacked the responses of its last second.
             let period = Period {
                 earliest: previous_at.minus_ms(SYNC_MS),
                 latest: scrape.period.latest,
             };
-            let batches = counters
+            let batches: Vec<_> = counters
                 .since(&earlier)
                 .map(|(label, counts, gateway_errors)| Batch {
                     route: find_route(label),
                     period: Some(period),
                     counts,
                     gateway_errors,
-                });
-            let batches: Vec<_> = batches.collect();
-            if self.routes.len() > MAX_KEYS {
-                self.routes.clear();
-            }
-            self.routes
-                .extend(batches.iter().filter_map(|batch| batch.route));
+                })
+                .collect();
+            self.remember_routes(&batches);
             self.judge_coverage(&batches, scrape.period.earliest.since(previous_at));
             batches
         });
@@ -125,6 +125,16 @@ impl Metrics {
         batches
     }
 
+    fn remember_routes(&mut self, batches: &[Batch]) {
+        // Deleted routes would pile up.
+        if self.routes.len() > MAX_KEYS {
+            self.routes.clear();
+        }
+        self.routes
+            .extend(batches.iter().filter_map(|batch| batch.route));
+    }
+
+    /// Adds `batches` to the window. Once that is large enough, compares its answers and requests.
     fn judge_coverage(&mut self, batches: &[Batch], elapsed_ms: u64) {
         self.window.ms += elapsed_ms;
         self.window.answers += batches
@@ -143,10 +153,11 @@ impl Metrics {
             return;
         }
         self.window = Window::default();
+        let may_be_health_checks = requests * 1_000 < MIN_RATE * ms;
         // Between one third and two thirds, the coverage stays as it is.
         if 3 * answers >= 2 * requests {
             self.coverage = Coverage::Most;
-        } else if 3 * answers < requests && requests * 1_000 >= MIN_RATE * ms {
+        } else if 3 * answers < requests && !may_be_health_checks {
             self.coverage = if answers > 0 {
                 Coverage::Some
             } else {

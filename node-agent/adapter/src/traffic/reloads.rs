@@ -2,6 +2,9 @@
 //!
 //! An old worker writes its buffered lines when it exits, perhaps long after the reload. They must
 //! neither blame nor credit the release that runs by then.
+//!
+//! The agent takes a *sample* of the logs and the workers at intervals. So it knows the time of a
+//! reload only as the period between two samples.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeSet, VecDeque};
@@ -13,7 +16,10 @@ use kctl_shared::time::Timestamp;
 
 /// A reload may show as two changes: the new workers start, and then the old ones stop serving.
 const MAX_CHANGES: usize = 16;
-/// A busy worker runs the timer of `flush=` late.
+/// A worker may exit between the reading of the log and the listing of the workers. So its last
+/// lines are in the first or the second sample without it.
+const SAMPLES_WITH_LAST_LINES: u32 = 2;
+/// A busy worker is late for the `flush=` time of nginx's `access_log` directive.
 const FLUSH_SLACK_MS: u64 = 250;
 
 #[derive(Debug, Default)]
@@ -26,7 +32,7 @@ pub(super) struct Reloads {
     interval: Option<Period>,
     /// For how many samples in a row the serving workers have been the only ones.
     calm_samples: u32,
-    /// All buffers with older lines have been written and read.
+    /// No line that is still in a buffer is older than this.
     buffers_since: Timestamp,
 }
 
@@ -39,6 +45,7 @@ impl Reloads {
         });
     }
 
+    /// Compares the workers of `sample` with those of the previous one.
     pub fn follow(&mut self, sample: &TrafficSample, now: Timestamp) {
         let previous = self.sampled_at.replace(now);
         let interval = Period {
@@ -64,14 +71,13 @@ impl Reloads {
             self.calm_samples.saturating_add(1)
         };
         if self.are_old_buffers_read() {
-            self.buffers_since = self.present_since();
+            self.buffers_since = self.end_of_latest();
         }
     }
 
-    /// A worker may exit between the reading of the log and the listing of the workers. So its last
-    /// lines are in the first or the second sample without it.
+    /// Whether the last lines of all old workers were in earlier samples.
     pub fn are_old_buffers_read(&self) -> bool {
-        self.calm_samples > 2
+        self.calm_samples > SAMPLES_WITH_LAST_LINES
     }
 
     /// When a line of this sample may have been written, if it has no time.
@@ -87,16 +93,16 @@ impl Reloads {
     }
 
     /// Whether the whole period lies after the latest reload.
-    pub fn is_present(&self, period: Period) -> bool {
-        period.earliest >= self.present_since()
+    pub fn is_after_latest(&self, period: Period) -> bool {
+        period.earliest >= self.end_of_latest()
     }
 
     /// Whether a reload may fall into the period, so that its release is unknown.
-    pub fn divide(&self, period: Period) -> bool {
+    pub fn may_fall_into(&self, period: Period) -> bool {
         self.changes.iter().any(|change| change.overlaps(period))
     }
 
-    fn present_since(&self) -> Timestamp {
+    fn end_of_latest(&self) -> Timestamp {
         self.changes
             .back()
             .map(|change| change.latest.plus_ms(1))

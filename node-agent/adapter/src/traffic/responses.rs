@@ -1,4 +1,8 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
+//!
+//! A *batch* has the responses of one route and one period. A *probe* is a request of the agent
+//! through the proxy, and counts for no route. If Kong's APIs log to the same file, their
+//! requests are left out as far as they can be recognised.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +62,8 @@ const ADMIN_SEGMENTS: &[&str] = &[
     "vaults",
 ];
 
-/// Finds the route of a response. If it gets a segment, the path of a route must name that.
+/// Finds the route of a response. The second argument is set if the request may have been for the
+/// Admin API: it is the first segment of the path, and only a route that names it may match.
 pub(super) type Attribute<'a> = dyn FnMut(&Response<'_>, Option<&str>) -> Option<RouteKey> + 'a;
 
 #[derive(Debug)]
@@ -68,13 +73,13 @@ pub(super) struct AccessLog {
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
     unfinished: Vec<u8>,
-    scratch: Scratch,
+    buffers: Buffers,
 }
 
 /// Memory that stays from one sample to the next while there is traffic. The allocator would give
 /// it back to the kernel in between.
 #[derive(Debug, Default)]
-struct Scratch {
+struct Buffers {
     chunk: Vec<u8>,
     positions: FxHashMap<BatchKey, usize>,
 }
@@ -113,17 +118,18 @@ impl AccessLog {
             chosen,
             sharing,
             unfinished: Vec::new(),
-            scratch: Scratch::default(),
+            buffers: Buffers::default(),
         }
     }
 
+    /// Counts the lines that were written since the last call.
     pub fn read(
         &mut self,
         age: Age,
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
-        let Scratch { chunk, positions } = &mut self.scratch;
+        let Buffers { chunk, positions } = &mut self.buffers;
         // There will be about as many as in the last sample.
         let batches = Vec::with_capacity(positions.len() + positions.len() / 4);
         positions.clear();
@@ -146,18 +152,18 @@ impl AccessLog {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
                     counter.count_part(line, &mut self.unfinished, &mut buffer);
-                } else if !counter.count(line, &mut buffer) {
+                } else if !counter.try_count(line, &mut buffer) {
                     counter.count_unreadable(line);
                 }
             }
         });
         let mut lines = counter.lines;
         if lines.responses == 0 {
-            self.scratch = Scratch::default();
+            self.buffers = Buffers::default();
         }
         lines.is_complete = self.sharing == Sharing::Exclusive
             || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
-        // In the order of their routes, they pass through the ledger's memory without jumps.
+        // Sort by time. Within one time, the order of the routes makes recording them faster.
         lines.batches.sort_by_cached_key(|batch| {
             (
                 batch.period.map_or(Timestamp(0), |period| period.earliest),
@@ -175,6 +181,7 @@ struct BatchKey {
     earliest: Option<Timestamp>,
 }
 
+/// Turns the new text of the log into [`Lines`].
 struct Counter<'a, 'f> {
     log: &'a ChosenLog,
     sharing: Sharing,
@@ -195,10 +202,11 @@ impl Counter<'_, '_> {
         unfinished.extend_from_slice(line);
         let line_count = memchr::memchr_iter(b'\n', unfinished).count() + 1;
         if line_count == self.log.format.lines_per_request {
-            if self.count(unfinished, buffer) {
+            if self.try_count(unfinished, buffer) {
                 unfinished.clear();
                 return;
             }
+            // These lines are not one request. Perhaps one begins with the second line.
             if let Some(first_end) = memchr::memchr(b'\n', unfinished) {
                 unfinished.drain(..=first_end);
             }
@@ -206,8 +214,8 @@ impl Counter<'_, '_> {
         unfinished.push(b'\n');
     }
 
-    /// Returns whether the line has the log's format.
-    fn count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
+    /// Counts the response in `line`. Returns false if the line does not have the log's format.
+    fn try_count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
         let Some(response) = read_response(&self.log.format, line, buffer) else {
             return false;
         };
@@ -232,7 +240,7 @@ impl Counter<'_, '_> {
             route: self.find_route(&response),
             earliest: period.map(|period| period.earliest),
         };
-        let batch = self.find_batch(key, period);
+        let batch = self.find_or_add_batch(key, period);
         batch.counts += counts;
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;
@@ -274,6 +282,8 @@ impl Counter<'_, '_> {
         if self.sharing != Sharing::SameFormat || names_server {
             return (self.attribute)(response, None);
         }
+
+        // The line may be from one of Kong's APIs, and only its path can tell.
         if MONITORED_PATHS.contains(&target) {
             return None;
         }
@@ -299,7 +309,7 @@ impl Counter<'_, '_> {
         matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
     }
 
-    fn find_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
+    fn find_or_add_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
         let batches = &mut self.lines.batches;
         if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&key) {
             key.route = None;

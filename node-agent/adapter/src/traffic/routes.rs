@@ -1,5 +1,12 @@
 //! Holds the table that attributes requests to Kong's routes, and the routes of each change in
 //! progress. `reading` fetches them from Kong when the `schedule` says so.
+//!
+//! The leader sends a *watch* for each change in progress. Its *selector* says which plugin
+//! configurations change, and the *selection* is the routes that these apply to.
+//!
+//! Requests are counted by *key*. A key stands for one route, or for a group of routes that the
+//! access log cannot tell apart. A key is *crowded* if a request may have been for it, but
+//! matched too many routes to be attributed.
 
 mod reading;
 mod schedule;
@@ -21,13 +28,14 @@ pub(super) struct Routes {
     table: RouteTable,
     /// Identifies the configuration behind `table`, on a node without a database.
     version: Option<Version>,
-    /// What the requests since the last reading call for.
+    /// The most urgent reason to read the routes again that requests have given.
     need: Cell<Need>,
     schedule: Schedule,
+    /// By the name of the watch.
     lookups: BTreeMap<String, Lookup>,
     /// The keys that may have got Kong's own 404s during the changes in progress.
     doubted: BTreeSet<RouteKey>,
-    /// The changes whose routes may have had requests that count only for the node.
+    /// The watches that select a crowded key, so that their counts are incomplete.
     crowded_watches: BTreeSet<String>,
 }
 
@@ -62,14 +70,18 @@ impl Routes {
             Ok(_) | Err(Miss::TooManyRoutes) => Need::Traffic,
         });
         let found = found.ok()?;
-        if found.is_tentative && status == Some(NOT_FOUND) && !self.lookups.is_empty() {
+        // A match is tentative if the route has conditions that the log does not show. A 404 may
+        // then mean that Kong found no route.
+        let may_have_no_route = found.is_tentative && status == Some(NOT_FOUND);
+        let is_any_change_watched = !self.lookups.is_empty();
+        if may_have_no_route && is_any_change_watched {
             self.doubted.insert(found.key);
         }
         Some(found.key)
     }
 
     /// See [`RouteTable::names_segment`].
-    pub fn name_segment(&self, target: &[u8], segment: &str) -> bool {
+    pub fn names_segment(&self, target: &[u8], segment: &str) -> bool {
         // The route that names it may not have been read yet.
         self.raise_need(Need::Traffic);
         self.table.names_segment(target, segment)
@@ -88,7 +100,7 @@ impl Routes {
         key
     }
 
-    pub fn match_by_host(&self) -> bool {
+    pub fn matches_by_host(&self) -> bool {
         self.table.matches_by_host()
     }
 
@@ -97,7 +109,7 @@ impl Routes {
         self.table.list_shared_keys()
     }
 
-    /// The routes of those `watches` that have been looked up.
+    /// The routes of those `watches` that have been looked up. Forgets all other watches.
     pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
         self.lookups.retain(|key, _| watches.contains_key(key));
         if self.lookups.is_empty() {

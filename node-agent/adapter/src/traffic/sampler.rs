@@ -177,7 +177,7 @@ impl Sampler {
         };
         log.read(age, &mut self.probes, &mut |response, segment| {
             let target = response.target?;
-            if segment.is_some_and(|segment| !routes.name_segment(target, segment)) {
+            if segment.is_some_and(|segment| !routes.names_segment(target, segment)) {
                 return None;
             }
             routes.attribute(

@@ -7,6 +7,8 @@
 //! - The counter rose by more than twice the lines.
 //! - There is a [`Doubt`] about the log: a reason to think that nginx does not write to it.
 //! - Clients are connected to the proxy's own ports.
+//!
+//! Counter and lines are compared over a *window*: as many traffic samples as give enough requests.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -25,7 +27,9 @@ const MIN_REQUESTS: u64 = 6;
 /// Why a log may lack requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
+    /// Most lines are unreadable.
     OtherFormat,
+    /// A part of nginx's configuration logs elsewhere, or not at all.
     Bypassed,
     DiskFull,
     NeverWritten,
@@ -61,6 +65,17 @@ pub(super) struct Clients {
     pub closed: BTreeSet<SocketAddr>,
 }
 
+impl Clients {
+    fn has_any(&self) -> bool {
+        self.is_any_open || !self.closed.is_empty()
+    }
+
+    /// Whether a client is connected, or has left after the `earlier` list was made.
+    fn has_any_since(&self, earlier: &Self) -> bool {
+        self.is_any_open || !self.closed.is_subset(&earlier.closed)
+    }
+}
+
 /// What one sample, or several, have counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
@@ -76,6 +91,7 @@ pub(super) struct Tally {
 enum State {
     #[default]
     Trusted,
+    /// One window lacked lines. These were the clients at its end.
     Suspected(Clients),
     Silent(Doubt),
 }
@@ -86,10 +102,12 @@ pub(super) struct Silence {
     state: State,
     window: Tally,
     window_began_at: Timestamp,
+    /// The requests in flight when the window began.
     in_flight_before: u64,
 }
 
 impl Silence {
+    /// Why the log is silent; `None` if it is not.
     pub fn cause(&self) -> Option<Doubt> {
         match self.state {
             State::Silent(doubt) => Some(doubt),
@@ -101,6 +119,7 @@ impl Silence {
         matches!(self.state, State::Trusted)
     }
 
+    /// Adds a sample to the window, and judges the log if that completes the window.
     pub fn record(
         &mut self,
         tally: Tally,
@@ -119,10 +138,11 @@ impl Silence {
             .saturating_mul(3)
             .max(MIN_WINDOW_MS);
         let window_ms = now.0.abs_diff(self.window_began_at.0);
-        // A window ends with a reading, so that both figures cover the same time.
+        // A window ends with a reading of the counter, so that both figures cover the same time.
         if let Some(in_flight) = tally.in_flight
             && window_ms >= min_ms
         {
+            // nginx counts a request when it begins, but logs it when it ends.
             let ended = (self.window.counted + self.in_flight_before).saturating_sub(in_flight);
             if ended.max(self.window.logged) >= MIN_REQUESTS {
                 self.state = self.judge(ended, window_ms, log, witness);
@@ -133,14 +153,15 @@ impl Silence {
         }
     }
 
+    /// The state after a window in which `ended` requests should have been logged.
     fn judge(&self, ended: u64, window_ms: u64, log: &ChosenLog, witness: &impl Witness) -> State {
-        // Recovery takes more, so that a log with half of the requests keeps its state.
-        let needed = if self.cause().is_some() {
+        // A silent log needs more lines than a trusted one, so that the state does not flap.
+        let needed_lines = if self.cause().is_some() {
             ended * 2 / 3
         } else {
             ended / 2
         };
-        if self.window.logged >= needed {
+        if self.window.logged >= needed_lines {
             return State::Trusted;
         }
         let Some(doubt) = self.find_doubt(log, witness) else {
@@ -150,20 +171,15 @@ impl Silence {
             return State::Silent(cause);
         }
         // A standby node gets health checks on its Status API, and bare connections on its proxy.
-        if doubt == Doubt::NeverWritten && ended * 1_000 < MIN_RATE * window_ms {
+        let may_be_health_checks = ended * 1_000 < MIN_RATE * window_ms;
+        if doubt == Doubt::NeverWritten && may_be_health_checks {
             return State::Trusted;
         }
 
         let clients = witness.list_clients();
         match &self.state {
-            State::Suspected(earlier)
-                if clients.is_any_open || !clients.closed.is_subset(&earlier.closed) =>
-            {
-                State::Silent(doubt)
-            }
-            State::Trusted if clients.is_any_open || !clients.closed.is_empty() => {
-                State::Suspected(clients)
-            }
+            State::Suspected(earlier) if clients.has_any_since(earlier) => State::Silent(doubt),
+            State::Trusted if clients.has_any() => State::Suspected(clients),
             _ => State::Trusted,
         }
     }

@@ -9,6 +9,11 @@
 //! | Lacks paths | log | log | metrics |
 //! | Is conditional, silent or very late | counter | metrics if they cover most, or log | both |
 //! | Cannot be read | counter | metrics | metrics |
+//!
+//! A *sample* has the traffic since the previous one, and a *batch* the responses of one route and
+//! period. The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one
+//! reading of them. A *silent* log lacks most of the requests that nginx counts. A *probe* is a
+//! request that the agent itself sends through the proxy.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use kctl_agent_core::gateway::{Answers, TrafficSample};
@@ -31,7 +36,7 @@ use super::upstreams::{FailureCounts, Source, UpstreamFailures};
 /// What is known about Kong's routes.
 pub(super) trait RouteLookup {
     fn find_by_label(&self, label: &str) -> Option<RouteKey>;
-    fn match_by_host(&self) -> bool;
+    fn matches_by_host(&self) -> bool;
     fn list_groups(&self) -> Groups;
 }
 
@@ -46,7 +51,7 @@ pub(super) struct Inputs {
     pub scrape: Option<Scrape>,
 }
 
-/// What the metrics would be needed for.
+/// What the access log does not show, so that the metrics are needed for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lack {
     Nothing,
@@ -58,14 +63,15 @@ enum Lack {
 #[derive(Debug)]
 pub(super) struct Sources {
     log: Result<ChosenLog, NoLog>,
-    /// That of `log`, or that of old workers that may still write to it.
+    /// How `log` is buffered, or how old workers buffer it if that delays lines longer.
     buffering: Buffering,
     reloads: Reloads,
     silence: Silence,
     counter: RequestCounter,
     metrics: Metrics,
     handover: Handover,
-    /// Both sources may have the response to the same failure.
+    /// Failures of upstreams that wait for their 5xx. Each source has a copy, because both may
+    /// show the same response.
     failures_for_log: UpstreamFailures,
     failures_for_metrics: UpstreamFailures,
     /// When the log last gave all answers. Metrics from before would repeat them.
@@ -131,21 +137,7 @@ impl Sources {
         now: Timestamp,
     ) -> Demand {
         self.reloads.follow(sample, now);
-        if let Ok(log) = &self.log {
-            if self.reloads.are_old_buffers_read() {
-                self.buffering = log.buffering;
-            }
-            let tally = Tally {
-                counted: inputs.counted.unwrap_or_default(),
-                logged: inputs.lines.responses,
-                unreadable: inputs.lines.unreadable - inputs.lines.session_count,
-                in_flight: sample.least_in_flight,
-            };
-            self.silence.has_had_lines |= tally.logged > 0;
-            if log.describe_status_gap().is_none() {
-                self.silence.record(tally, log, witness, now);
-            }
-        }
+        self.follow_log(&inputs, sample, witness, now);
 
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
@@ -156,6 +148,36 @@ impl Sources {
         sample.are_statuses_delayed =
             self.is_buffered() || self.prefers_metrics(lack) || self.handover.is_active();
 
+        self.choose_demand(lack, now)
+    }
+
+    /// Updates what is known about the access log: its buffering, and whether it is silent.
+    fn follow_log(
+        &mut self,
+        inputs: &Inputs,
+        sample: &TrafficSample,
+        witness: &impl Witness,
+        now: Timestamp,
+    ) {
+        let Ok(log) = &self.log else {
+            return;
+        };
+        if self.reloads.are_old_buffers_read() {
+            self.buffering = log.buffering;
+        }
+        let tally = Tally {
+            counted: inputs.counted.unwrap_or_default(),
+            logged: inputs.lines.responses,
+            unreadable: inputs.lines.unreadable - inputs.lines.session_count,
+            in_flight: sample.least_in_flight,
+        };
+        self.silence.has_had_lines |= tally.logged > 0;
+        if log.describe_status_gap().is_none() {
+            self.silence.record(tally, log, witness, now);
+        }
+    }
+
+    fn choose_demand(&self, lack: Lack, now: Timestamp) -> Demand {
         Demand {
             log_shows_traffic: lack != Lack::Statuses
                 && !self.is_buffered()
@@ -169,6 +191,7 @@ impl Sources {
         }
     }
 
+    /// Why the access log lacks the statuses of some requests; `None` if it has them all.
     fn describe_status_gap(&self) -> Option<String> {
         match &self.log {
             Ok(log) => log
@@ -182,7 +205,7 @@ impl Sources {
         match (&self.log, self.describe_status_gap()) {
             (Err(_), _) | (_, Some(_)) => Lack::Statuses,
             (Ok(log), None) if !log.fields.path => Lack::Paths,
-            (Ok(log), None) if !log.fields.host && routes.match_by_host() => Lack::Hosts,
+            (Ok(log), None) if !log.fields.host && routes.matches_by_host() => Lack::Hosts,
             (Ok(_), None) => Lack::Nothing,
         }
     }
@@ -206,7 +229,8 @@ impl Sources {
 
     fn count_requests(&mut self, inputs: &Inputs, lack: Lack, now: Timestamp) -> u64 {
         let lines = inputs.lines.responses + inputs.lines.unreadable;
-        // The recorder waits for its probes, and subtracts them. It does not wait for a buffer.
+        // The caller subtracts the probes that it has just sent. The lines of a buffered log come
+        // too late for that, so their probes are subtracted here.
         let clients = lines.saturating_sub(inputs.lines.probes.answers());
         match inputs.counted {
             Some(counted) if lack == Lack::Statuses => counted,
@@ -219,6 +243,7 @@ impl Sources {
         }
     }
 
+    /// Adds the responses to `sample` twice: as the node's totals by status, and by route.
     fn add_responses(
         &mut self,
         inputs: Inputs,
@@ -228,30 +253,34 @@ impl Sources {
         now: Timestamp,
     ) {
         let failures = inputs.failures.as_ref();
-        let mut logged = self.prepare_lines(inputs.lines.batches, failures, now);
-        let scraped_in_change = inputs.scrape.as_ref().map(|scrape| scrape.is_during_change);
+        let has_scrape = inputs.scrape.is_some();
+        let is_during_change = inputs
+            .scrape
+            .as_ref()
+            .is_some_and(|scrape| scrape.is_during_change);
+
+        let logged = self.prepare_lines(inputs.lines.batches, failures, now);
         let mut scraped = Vec::new();
         if lack == Lack::Nothing {
             self.metrics = Metrics::default();
         } else {
-            self.metrics.expect(sample.counts.requests);
+            self.metrics.record_requests(sample.counts.requests);
             scraped = self.prepare_scrape(inputs.scrape, failures, routes, now);
         }
 
+        // After a switch to the metrics, drop the responses that the log has already given.
         let prefers_metrics = self.prefers_metrics(lack);
         if prefers_metrics {
-            scraped.retain(|batch| {
-                batch
-                    .period
-                    .is_some_and(|period| period.earliest >= self.log_used_at)
-            });
+            scraped.retain(|batch| batch.begins_at_or_after(self.log_used_at));
         } else if !logged.is_empty() {
             self.log_used_at = now;
         }
+
         if prefers_metrics && lack == Lack::Statuses {
             sample.counts += self.sum_statuses(&scraped);
         } else {
             sample.counts += self.sum_statuses(&logged);
+            // Probes are in no batch. They count as in `count_requests`.
             if !self.is_buffered() {
                 sample.counts += Counts {
                     requests: 0,
@@ -260,25 +289,37 @@ impl Sources {
             }
         }
 
+        let batches = self.merge_by_route(logged, scraped, lack, routes, now);
+        if lack == Lack::Hosts && has_scrape {
+            self.handover
+                .review(&routes.list_groups(), is_during_change, now);
+        }
+        self.add_answers(batches, sample);
+    }
+
+    /// Takes each route's responses from one source only.
+    fn merge_by_route(
+        &mut self,
+        mut logged: Vec<Batch>,
+        scraped: Vec<Batch>,
+        lack: Lack,
+        routes: &impl RouteLookup,
+        now: Timestamp,
+    ) -> Vec<Batch> {
         let has_lost_metrics =
             self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
         if lack != Lack::Hosts || has_lost_metrics {
             self.handover = Handover::default();
         }
-        let batches = match lack {
-            Lack::Hosts => self.handover.merge(logged, scraped, now),
-            _ if prefers_metrics => {
-                self.drop_scraped_routes(&mut logged, routes);
-                logged.extend(scraped);
-                logged
-            }
-            _ => logged,
-        };
-        if let (Lack::Hosts, Some(is_during_change)) = (lack, scraped_in_change) {
-            self.handover
-                .review(&routes.list_groups(), is_during_change, now);
+
+        if lack == Lack::Hosts {
+            return self.handover.merge(logged, scraped, now);
         }
-        self.add_answers(batches, sample);
+        if self.prefers_metrics(lack) {
+            self.drop_scraped_routes(&mut logged, routes);
+            logged.extend(scraped);
+        }
+        logged
     }
 
     /// Keeps only the lines of routes that have no counter in the metrics.
@@ -295,13 +336,14 @@ impl Sources {
         }
     }
 
-    /// Adds the batches whose release is known to the answers by route.
+    /// Adds batches to the answers by route. Leaves out those that span a reload, because either
+    /// release may have sent them.
     pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
         batches.retain(|batch| {
             batch.counts.answers() > 0
                 && batch
                     .period
-                    .is_none_or(|period| !self.reloads.divide(period))
+                    .is_none_or(|period| !self.reloads.may_fall_into(period))
         });
         // Collecting reuses the memory of the batches, which can be thousands.
         let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
@@ -309,6 +351,7 @@ impl Sources {
         sample.answers = answers;
     }
 
+    /// Gives buffered lines without a time an estimated one, and blames upstreams for their 5xx.
     fn prepare_lines(
         &mut self,
         mut batches: Vec<Batch>,
@@ -328,6 +371,7 @@ impl Sources {
         batches
     }
 
+    /// Turns a scrape into the responses since the previous one, and blames upstreams for theirs.
     fn prepare_scrape(
         &mut self,
         scrape: Option<Scrape>,
@@ -355,7 +399,7 @@ impl Sources {
         let present = batches.iter().filter(|batch| {
             batch
                 .period
-                .is_none_or(|period| self.reloads.is_present(period))
+                .is_none_or(|period| self.reloads.is_after_latest(period))
         });
         Counts {
             requests: 0,
@@ -363,6 +407,7 @@ impl Sources {
         }
     }
 
+    /// What no source shows about requests, each with its reason for the user.
     fn list_blind_spots(&self, lack: Lack, routes: &impl RouteLookup) -> BlindSpots {
         let gap = self.describe_status_gap();
         let mut spots = BlindSpots::default();
@@ -396,7 +441,7 @@ impl Sources {
         if !fields.path {
             spots.paths = lacks("$request");
         }
-        if !fields.host && routes.match_by_host() && !self.handover.is_complete {
+        if !fields.host && routes.matches_by_host() && !self.handover.is_complete {
             spots.hosts = lacks("$host");
         }
         if !fields.request_time {

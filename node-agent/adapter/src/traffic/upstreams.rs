@@ -3,6 +3,8 @@
 //! nginx logs a failure at once, and once for each retry. The response may come much later, from a
 //! buffered log or from metrics. So failures wait for it, by route: the surplus from one route's
 //! retries must not excuse a plugin's 503 on another.
+//!
+//! A *batch* has the responses of one route. The route `None` stands for all unknown ones.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +32,9 @@ pub(super) enum Source {
 /// Failures without a response. Each waits for one to two times the delay of the source.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamFailures {
-    /// The older generation first.
-    generations: [Generation; 2],
+    /// The failures from before `rotated_at`, which the next rotation forgets.
+    older: Generation,
+    newer: Generation,
     rotated_at: Timestamp,
 }
 
@@ -58,7 +61,7 @@ impl UpstreamFailures {
             return;
         };
         for (route, count) in failures {
-            let unmatched = self.generations[1].unmatched.entry(*route).or_default();
+            let unmatched = self.newer.unmatched.entry(*route).or_default();
             *unmatched = unmatched.saturating_add(*count);
         }
         for batch in batches
@@ -75,13 +78,14 @@ impl UpstreamFailures {
     /// Forgets the failures whose responses should have come from a source with this delay.
     pub fn expire(&mut self, delay_ms: u64, now: Timestamp) {
         if now.0.abs_diff(self.rotated_at.0) >= delay_ms.min(MAX_WAIT_MS) + MIN_WAIT_MS {
-            self.generations[0] = std::mem::take(&mut self.generations[1]);
+            self.older = std::mem::take(&mut self.newer);
             self.rotated_at = now;
         }
     }
 
+    /// Explains the gateway errors of `batch` with the failures on its own route.
     fn match_own_route(&mut self, batch: &mut Batch) {
-        for generation in &mut self.generations {
+        for generation in [&mut self.older, &mut self.newer] {
             if let Some(unmatched) = generation.unmatched.get_mut(&batch.route) {
                 *unmatched -= batch.blame_upstream(*unmatched);
                 if batch.route.is_some() && batch.counts.upstream_errors > 0 {
@@ -91,16 +95,18 @@ impl UpstreamFailures {
         }
     }
 
+    /// Explains the remaining gateway errors of `batch` with failures that are filed under another
+    /// route, but may belong to this one.
+    ///
     /// Both logs give a request the same route, if they give it one. But the metrics name Kong's
     /// own choice, which the error log may show only as a group of routes.
     fn match_other_routes(&mut self, batch: &mut Batch, source: Source) {
-        let [older, newer] = &mut self.generations;
+        let Self { older, newer, .. } = self;
         for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {
             let is_confirmed = older.confirmed.contains(route) || newer.confirmed.contains(route);
-            if batch.route.is_none()
-                || route.is_none()
-                || (source == Source::Metrics && !is_confirmed)
-            {
+            let is_route_unknown = batch.route.is_none() || route.is_none();
+            let may_be_named_otherwise = source == Source::Metrics && !is_confirmed;
+            if is_route_unknown || may_be_named_otherwise {
                 *unmatched -= batch.blame_upstream(*unmatched);
             }
             if batch.gateway_errors == 0 {

@@ -1,4 +1,7 @@
 //! Reads Kong's routes and the configurations of watched plugins, wherever the node keeps them.
+//!
+//! A *watch* asks for the routes that a change in progress affects. The result is a table that
+//! finds the route of each logged request. `prepared` has the settings from `kong prepare`.
 
 use std::fs;
 use std::time::Duration;
@@ -99,10 +102,8 @@ impl Kong {
     ) -> Result<Outcome, Failure> {
         // The version comes first, so that a change during the reading causes another one.
         let version = self.read_config_version(prepared).await;
-        if need.accepts_same_version()
-            && version.is_some()
-            && version == self.traffic.routes().version
-        {
+        let is_unchanged = version.is_some() && version == self.traffic.routes().version;
+        if is_unchanged && need.accepts_same_version() {
             return Ok(Outcome::SameVersion);
         }
 
@@ -132,12 +133,12 @@ impl Kong {
         watches: &RouteWatches,
     ) -> Result<Outcome, Failure> {
         let plugins = PluginScopes::read(workspaces, watches).await?;
+        // Without requests, the table is needed only if a watched plugin is configured.
         let is_idle = self.traffic.routes().need.get() == Need::Nothing;
-        if is_idle
-            && watches
-                .values()
-                .all(|selector| plugins.selects_nothing(selector))
-        {
+        let selects_nothing = watches
+            .values()
+            .all(|selector| plugins.selects_nothing(selector));
+        if is_idle && selects_nothing {
             self.traffic.routes().look_up(watches, &plugins);
             return Ok(Outcome::Skipped);
         }
@@ -176,7 +177,7 @@ fn find_router(prepared: &KongEnv) -> Router {
     }
 }
 
-/// Other messages are long, and differ from node to node.
+/// Keeps the message of two common failures. Others are long, and differ from node to node.
 fn describe_briefly(failure: Failure) -> String {
     match failure.code {
         Code::NO_ADMIN_API | Code::DATABASE_UNREACHABLE => failure.message,

@@ -1,5 +1,7 @@
 //! Decides when the agent reads Kong's routes. Hundreds of nodes may share one database, so the
 //! pauses grow with the number of rows, and with each reading that was of no use.
+//!
+//! A *watch* is the leader's request for the routes that a change in progress affects.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::time::Duration;
@@ -22,11 +24,13 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 pub enum Need {
     #[default]
     Nothing,
+    /// There were requests, so the routes should stay up to date.
     Traffic,
     /// A request matched no route.
     UnknownRoute,
     /// The metrics name a route that the table lacks.
     UnknownLabel,
+    /// The routes of a watch could not be read.
     FailedWatch,
     NewWatch,
 }
@@ -35,7 +39,7 @@ impl Need {
     /// Whether the table is good enough if the configuration has the same version. A watch needs
     /// the plugins too, and a reload gives unnamed routes other labels.
     pub fn accepts_same_version(self) -> bool {
-        self <= Self::UnknownRoute
+        matches!(self, Self::Nothing | Self::Traffic | Self::UnknownRoute)
     }
 }
 

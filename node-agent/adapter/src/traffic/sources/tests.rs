@@ -36,7 +36,7 @@ impl RouteLookup for World {
         label.parse().ok()
     }
 
-    fn match_by_host(&self) -> bool {
+    fn matches_by_host(&self) -> bool {
         self.has_hosts
     }
 

@@ -3,6 +3,10 @@
 //!
 //! If it cannot run, the preflight alone decides, and the report says why. Each such reason
 //! continues "not rehearsed, because".
+//!
+//! The *preflight* tests that the new release loads. Both run in *scratch* (temporary) Kongs, and
+//! those of a rehearsal are *sealed* off from the network. The *plan* has the requests, and a
+//! *document*: the declarative configuration with their routes.
 
 use std::collections::BTreeSet;
 
@@ -103,6 +107,7 @@ impl Kong {
         result.unwrap_or_else(|obstacle| report_obstacle(&obstacle, &plan, rehearsal))
     }
 
+    /// Plans the rehearsal, and adds the values of Kong's variables, which reports must mask.
     async fn plan_with_secrets(&self, rehearsal: Rehearsal<'_>) -> Result<Plan, Failure> {
         let plan = self
             .plan_rehearsal(&self.read_prepared()?, rehearsal.tasks)
@@ -206,6 +211,7 @@ impl Kong {
     }
 }
 
+/// Reports each plugin as not rehearsed, unless it is known to have no configuration.
 fn report_obstacle(obstacle: &Obstacle, plan: &Plan, rehearsal: Rehearsal<'_>) -> RehearsalReports {
     let mut reports = RehearsalReports::new();
     for plugin in rehearsal.tasks.keys() {

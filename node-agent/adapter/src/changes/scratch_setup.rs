@@ -37,6 +37,14 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 
 use crate::Kong;
 
+/// Whether the Admin API was asked about the changed plugins, and has no configuration of any.
+fn are_known_to_be_unused(existing_configs: &[ExistingConfigs]) -> bool {
+    !existing_configs.is_empty()
+        && existing_configs
+            .iter()
+            .all(|configs| configs.node_api.is_some() && configs.entities.is_empty())
+}
+
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
     ///
@@ -225,23 +233,21 @@ impl Kong {
             ..self.preflight_runner(&cli, &environment, &directory, mode)
         };
 
-        let is_unused = !existing_configs.is_empty()
-            && existing_configs
-                .iter()
-                .all(|configs| configs.node_api.is_some() && configs.entities.is_empty());
-        let result = if is_unused
+        // Without its bundled plugins, a scratch Kong starts sooner. That test is enough for an
+        // upgrade that can affect neither configurations nor other plugins.
+        let mut quick_result = None;
+        if are_known_to_be_unused(existing_configs)
             && let Some(prepared) = &prepared
             && self.is_self_contained_upgrade(wanted, prepared)
-            && let (Some(result), ()) = join(
-                runner.test_without_bundled_plugins(&edited, wanted),
-                self.test_nginx_ahead(prepared),
-            )
-            .await
         {
-            result
-        } else {
-            runner.test_change(&edited, &conf.text).await
+            let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
+            (quick_result, ()) = join(quick_test, self.test_nginx_ahead(prepared)).await;
+        }
+        let result = match quick_result {
+            Some(result) => result,
+            None => runner.test_change(&edited, &conf.text).await,
         };
+
         match result {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // If the running Kong reaches its database, the error is about another database that

@@ -2,7 +2,7 @@
 //!
 //! A release is *self-contained* if it brings no library, no tables and no endpoints, and names no
 //! other plugin's module. These are the usual ways in which it could keep another from loading.
-//! The proof after each reload still covers all plugins.
+//! The check of the workers after each reload still covers all plugins.
 
 use std::path::Path;
 
@@ -17,6 +17,8 @@ use kctl_shared::name::PluginName;
 use crate::Kong;
 
 impl Kong {
+    /// Whether `wanted` only replaces self-contained releases with others. `prepared` has the
+    /// settings from the last `kong prepare`.
     pub(super) fn is_self_contained_upgrade(
         &self,
         wanted: &WantedPlugins,
@@ -33,16 +35,17 @@ impl Kong {
             .listed
             .keys()
             .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
-        running.listed.keys().eq(wanted.listed.keys())
+        let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
+        has_same_plugins
             && changed.all(|plugin| {
                 !prepared.dialect.bundles(plugin.as_str())
-                    && has_self_contained(&running, plugin)
-                    && has_self_contained(wanted, plugin)
+                    && has_self_contained_release(&running, plugin)
+                    && has_self_contained_release(wanted, plugin)
             })
     }
 }
 
-fn has_self_contained(plugins: &WantedPlugins, plugin: &PluginName) -> bool {
+fn has_self_contained_release(plugins: &WantedPlugins, plugin: &PluginName) -> bool {
     let is_lua = plugins
         .listed
         .get(plugin)
@@ -54,6 +57,7 @@ fn has_self_contained(plugins: &WantedPlugins, plugin: &PluginName) -> bool {
             .is_some_and(|link_dir| is_self_contained(link_dir, plugin))
 }
 
+/// `link_dir` is the directory from which Kong loads the release.
 fn is_self_contained(link_dir: &Path, plugin: &PluginName) -> bool {
     let directory = link_dir.join("kong/plugins").join(plugin.as_str());
     let Ok((_, files)) = hash_tree(&directory, plugin) else {
@@ -74,7 +78,9 @@ fn keeps_to_itself(plugin: &PluginName, path: &str, text: &str) -> bool {
         "daos.lua" | "daos/init.lua" | "api.lua" | "api/init.lua"
     );
     let own_modules = format!("kong.plugins.{plugin}.");
-    !extends_kong && text.matches("kong.plugins").count() == text.matches(&own_modules).count()
+    let names_only_own_modules =
+        text.matches("kong.plugins").count() == text.matches(&own_modules).count();
+    !extends_kong && names_only_own_modules
 }
 
 #[cfg(test)]

@@ -2,6 +2,10 @@
 //!
 //! One change is compared several times, and a complete listing costs Kong half as much as loading
 //! its whole file.
+//!
+//! A [`LoadedVersion`] identifies a loaded configuration. An answer is kept only if the version was
+//! the same before and after the request. The *root* is Kong's answer to `GET /`, whose field
+//! `enabled` names the plugins that have entities.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,7 +37,7 @@ impl Kong {
         Ok(self.entities_api()?.with_extra_time(time_to_load(bytes)))
     }
 
-    /// `None` if nothing tells whether Kong's entities have changed.
+    /// What Kong has loaded now; `None` if nothing tells whether Kong's entities have changed.
     pub(super) async fn read_loaded_version(
         &self,
         api: &AdminApi,
@@ -78,9 +82,11 @@ impl Kong {
     /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
     /// unless the edit may have ended the use of a plugin.
     pub(super) fn carry_root_over(&self, edit: &Edit, former: &str, edited: &str) {
+        let removes_entries = !edit.delete.is_empty() || !edit.withdraw.is_empty();
+        if removes_entries {
+            return;
+        }
         if let Some((version, root)) = &mut *self.entities.last_root()
-            && edit.delete.is_empty()
-            && edit.withdraw.is_empty()
             && version.hash == hash_like_kong(former)
         {
             version.hash = hash_like_kong(edited);
@@ -96,7 +102,7 @@ impl Kong {
         (version.hash == hash_like_kong(text)).then(|| root.enabled.clone())
     }
 
-    /// Reuses the last listing if it still holds.
+    /// Reads the entities that `needs` names. Reuses the last listing if it still holds.
     pub(super) async fn read_snapshot(
         &self,
         needs: &RequiredData,
@@ -114,6 +120,7 @@ impl Kong {
             return Ok(listing.snapshot.clone());
         }
         let snapshot = match last.take().filter(|listing| listing.version == version) {
+            // The listing still holds, but was made for other needs. Read only what it lacks.
             Some(mut listing) => {
                 api.complete(&mut listing.snapshot, needs).await?;
                 listing.snapshot

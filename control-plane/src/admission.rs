@@ -21,17 +21,16 @@ mod remove;
 pub(crate) mod request;
 mod undo;
 
+use kctl_core::state::installed::InstalledRelease;
+use kctl_core::state::model::{ClusterState, Target};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
-
-use crate::state::installed::InstalledRelease;
-use crate::state::model::{ClusterState, Target};
-use crate::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
-use crate::views::ViewSources;
 
 pub(crate) use install::install;
 pub(crate) use pin::pin;

@@ -34,6 +34,11 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_core::state::command::{Command, Event};
+use kctl_core::state::maintenance::unknown_node;
+use kctl_core::state::members::MemberAddress;
+use kctl_core::state::{LogStamp, apply};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
@@ -50,13 +55,8 @@ use crate::artifacts::Artifacts;
 use crate::inventory::{AgentRequest, Inventory};
 use crate::membership::levels::Levels;
 use crate::raft::{Consensus, ProposeError};
-use crate::state::command::{Command, Event};
-use crate::state::maintenance::unknown_node;
-use crate::state::members::MemberAddress;
-use crate::state::{LogStamp, apply};
 use crate::status_publisher::StatusPublisher;
 use crate::vault::Vault;
-use crate::views::ViewSources;
 
 pub use agent::AgentApi;
 pub use comparisons::Comparisons;
@@ -198,7 +198,7 @@ impl Api {
 
     /// Commits a decision of the control plane itself. It checks no caller's rights.
     async fn propose_as_control_plane(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.commit_by(crate::state::CONTROL_PLANE.into(), command)
+        self.commit_by(kctl_core::state::CONTROL_PLANE.into(), command)
             .await
     }
 

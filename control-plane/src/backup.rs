@@ -81,7 +81,7 @@ pub struct Part {
 
 impl Manifest {
     /// Describes the state. The writer adds the parts as it writes them.
-    fn new(state: &crate::state::ClusterState, index: u64, at: Timestamp) -> Self {
+    fn new(state: &kctl_core::state::ClusterState, index: u64, at: Timestamp) -> Self {
         let mut plugins = Vec::new();
         for (group_name, group) in &state.groups {
             for (name, plugin) in &group.plugins {

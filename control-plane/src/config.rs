@@ -6,6 +6,7 @@ use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_core::state::SealingKey;
 use kctl_net::endpoint;
 use kctl_net::tls::{is_host, join_token};
 use kctl_shared::codes::Code;
@@ -14,7 +15,6 @@ use kctl_shared::name::GroupName;
 use serde::Deserialize;
 
 use crate::raft::MemberAddress;
-use crate::state::SealingKey;
 use crate::webhook::{self, WebhookConfig};
 
 #[derive(Clone, Debug, Deserialize)]

@@ -11,6 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kctl_core::rollout::clones;
+use kctl_core::rollout::failed_starts::FailedStart;
+use kctl_core::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
+use kctl_core::rollout::lease::LEASE_MS;
+use kctl_core::state::ClusterState;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -22,12 +27,6 @@ use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
-
-use crate::rollout::clones;
-use crate::rollout::failed_starts::FailedStart;
-use crate::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
-use crate::rollout::lease::LEASE_MS;
-use crate::state::ClusterState;
 
 /// Requests queued for one agent.
 const REQUEST_QUEUE_CAPACITY: usize = 4;
@@ -424,7 +423,8 @@ impl Inventory {
         if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
             // Operations name a node that has long been silent as a reason to wait. Wake the
             // watchers only for such a node, so that its return shows at once.
-            let was_long_silent = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
+            let was_long_silent =
+                now.since(report.last_seen) >= kctl_core::rollout::fleet::SUSPECT_MS;
             report.last_seen = now;
             report.lease_until = now.plus_ms(LEASE_MS);
             if was_long_silent {

@@ -38,6 +38,4 @@ pub mod status_publisher;
 pub mod vault;
 pub mod webhook;
 
-pub use kctl_core::{desired, rollout, state, views};
-
 pub use entry::{DAEMON, main};

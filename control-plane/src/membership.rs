@@ -17,6 +17,8 @@ pub mod levels;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::state::ClusterState;
+use kctl_core::state::members::{Member, MemberAddress, MemberState};
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -26,8 +28,6 @@ use kctl_shared::plural;
 use kctl_shared::spec::DiskSpace;
 
 use crate::raft::MemberInfo;
-use crate::state::ClusterState;
-use crate::state::members::{Member, MemberAddress, MemberState};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;

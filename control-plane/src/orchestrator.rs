@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_core::rollout::{self, Plan, WaitingReport};
+use kctl_core::state::command::{Command, Event, Rejection};
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::inventory::Inventory;
 use crate::raft::Consensus;
-use crate::rollout::{self, Plan, WaitingReport};
-use crate::state::command::{Command, Event, Rejection};
 
 /// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
 /// silent.

@@ -38,6 +38,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_core::state::ClusterState;
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -47,23 +48,23 @@ use openraft::{Config, Instant as _, Raft, SnapshotPolicy, TokioInstant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::state::ClusterState;
 use catch_up::CatchUp;
-pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use failover::Failover;
 use introduction::Introduction;
-pub use leadership::Leadership;
 use log::LogStore;
-pub use machine::AgentUpdates;
 use machine::StateMachine;
-pub(crate) use network::PEER_TIMEOUTS;
 use propose::Proposal;
-pub use propose::ProposeError;
 use read::ReadBarrier;
 use roster::Roster;
+use types::TypeConfig;
+
+pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
+pub use leadership::Leadership;
+pub use machine::AgentUpdates;
+pub(crate) use network::PEER_TIMEOUTS;
+pub use propose::ProposeError;
 pub use seed::seed;
 pub use service::RaftRpc;
-use types::TypeConfig;
 pub use types::{MemberAddress, Outcome};
 
 /// A follower misses four heartbeats before it may start an election.

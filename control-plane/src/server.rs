@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, stream};
+use kctl_core::rollout::WaitingReport;
+use kctl_core::state::SealingKey;
 use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_shared::codes::Code;
@@ -17,13 +19,15 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto;
 use kctl_shared::proto::agent::agent_service_server::AgentServiceServer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
-use kctl_shared::proto::v1::{
-    StatusView, artifact_service_server::ArtifactServiceServer,
-    auth_service_server::AuthServiceServer, cluster_service_server::ClusterServiceServer,
-    config_service_server::ConfigServiceServer, group_service_server::GroupServiceServer,
-    node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
-    plugin_service_server::PluginServiceServer,
-};
+use kctl_shared::proto::v1::StatusView;
+use kctl_shared::proto::v1::artifact_service_server::ArtifactServiceServer;
+use kctl_shared::proto::v1::auth_service_server::AuthServiceServer;
+use kctl_shared::proto::v1::cluster_service_server::ClusterServiceServer;
+use kctl_shared::proto::v1::config_service_server::ConfigServiceServer;
+use kctl_shared::proto::v1::group_service_server::GroupServiceServer;
+use kctl_shared::proto::v1::node_service_server::NodeServiceServer;
+use kctl_shared::proto::v1::operation_service_server::OperationServiceServer;
+use kctl_shared::proto::v1::plugin_service_server::PluginServiceServer;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -47,8 +51,6 @@ use crate::membership::{HoldingsByMember, controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
-use crate::rollout::WaitingReport;
-use crate::state::SealingKey;
 use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
 use crate::webhook::Webhook;

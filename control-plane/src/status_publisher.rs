@@ -5,6 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_core::rollout::WaitingReport;
+use kctl_core::rollout::fleet::Fleet;
+use kctl_core::state::members::MemberAddress;
+use kctl_core::views::ViewSources;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
 use kctl_shared::member_state::{MemberRole, MemberState};
@@ -19,11 +23,7 @@ use crate::artifacts::conditions;
 use crate::inventory::Inventory;
 use crate::membership::HoldingsByMember;
 use crate::raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
-use crate::rollout::WaitingReport;
-use crate::rollout::fleet::Fleet;
-use crate::state::members::MemberAddress;
 use crate::vault;
-use crate::views::ViewSources;
 
 /// Changes closer together than this are combined.
 const DEBOUNCE: Duration = Duration::from_millis(50);

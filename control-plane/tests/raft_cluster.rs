@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
-use kctl_control_plane::state::Command;
-use kctl_control_plane::state::model::NodeFacts;
+use kctl_core::state::Command;
+use kctl_core::state::model::NodeFacts;
 use kctl_net::network::{Tcp, dialer};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -26,6 +26,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
+
 use wait::until_async as until;
 
 /// A snapshot interval, in log entries, that the tests which use it never reach.

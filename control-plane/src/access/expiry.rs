@@ -2,13 +2,13 @@
 //! ahead of time.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_core::state::access::{Access, TokenPurpose, TokenRecord};
 use kctl_shared::certificate::{DAY_MS, Validity};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
 
 use crate::membership::HoldingsByMember;
-use crate::state::access::{Access, TokenPurpose, TokenRecord};
 
 /// How long before the authority's expiry to warn. A company may take weeks to issue a new one.
 const AUTHORITY_NOTICE_MS: u64 = 90 * DAY_MS;

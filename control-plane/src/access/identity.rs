@@ -23,6 +23,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_core::state::Command;
+use kctl_core::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord};
 use kctl_net::network::Network;
 use kctl_net::tls::{
     self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private,
@@ -39,8 +41,6 @@ use super::CertificateNames;
 use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
 use crate::raft::Consensus;
-use crate::state::Command;
-use crate::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord};
 use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.

@@ -1,13 +1,13 @@
 //! Join tokens that were made before the cluster, so that a Helm chart can give one to the members
 //! and to Kong's pods at once.
 
+use kctl_core::state::access::{AccessChange, TokenPurpose, TokenRecord};
 use kctl_net::tls::{Token, read};
 use kctl_shared::certificate::{DAY_MS, UNLIMITED_USES};
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 
 use super::identity::MemberIdentity;
-use crate::state::access::{AccessChange, TokenPurpose, TokenRecord};
 
 /// Nothing renews such a token, so it lasts as long as a new authority.
 const LIFETIME_MS: u64 = 10 * 365 * DAY_MS;

@@ -6,6 +6,12 @@
 
 use std::cmp::Ordering;
 
+use kctl_core::rollout::runbook;
+use kctl_core::state::installed::InstalledRelease;
+use kctl_core::state::model::{ClusterState, Plugin, Target};
+use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -20,12 +26,6 @@ use super::{
     Decision, OperationRequest, executables, operation_request, order, ownership, purpose,
     recognize_retry, rehearsal, request,
 };
-use crate::rollout::runbook;
-use crate::state::installed::InstalledRelease;
-use crate::state::model::{ClusterState, Plugin, Target};
-use crate::state::operation::{Operation, OperationKind};
-use crate::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
-use crate::views::ViewSources;
 
 pub(crate) fn install(
     sources: ViewSources<'_>,

@@ -1,11 +1,10 @@
 //! Chooses which nodes get a release first, by what their agents report.
 
+use kctl_core::rollout::fleet::Liveness;
+use kctl_core::rollout::traffic;
+use kctl_core::views::ViewSources;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::KongState;
-
-use crate::rollout::fleet::Liveness;
-use crate::rollout::traffic;
-use crate::views::ViewSources;
 
 /// Nodes that can show whether a release works come first: those with traffic, then those with a
 /// Kong that runs.

@@ -3,15 +3,14 @@
 //! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that
 //! Kong ships, is replaced only if the request says so.
 
+use kctl_core::state::model::Release;
+use kctl_core::state::operation::Operation;
+use kctl_core::views::ViewSources;
 use kctl_package::{KnownKong, ensure_no_shadows};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::suggestion::SuggestedCommand;
-
-use crate::state::model::Release;
-use crate::state::operation::Operation;
-use crate::views::ViewSources;
 
 /// Rejects an install if a target node has another plugin of the same name.
 ///

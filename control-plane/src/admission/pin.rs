@@ -1,5 +1,6 @@
 //! Validates a request to pin or unpin a plugin. A pinned plugin may have only one version.
 
+use kctl_core::state::{ClusterState, Command};
 use kctl_package::{MAX_VERSION, is_version};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -7,7 +8,6 @@ use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 
 use super::request;
-use crate::state::{ClusterState, Command};
 
 /// Builds the command. A pin without a version means the installed one.
 pub(crate) fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fault> {

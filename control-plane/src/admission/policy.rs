@@ -7,16 +7,15 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::rollout::waves;
+use kctl_core::state::operation::{
+    Accepted, OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Purpose;
-
-use crate::rollout::waves;
-use crate::state::operation::{
-    Accepted, OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck,
-};
 
 const DEFAULT_NODE_DEADLINE_MS: u64 = 300_000;
 /// A deadline or a bake beyond a day is a typing error.

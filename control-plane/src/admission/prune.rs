@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::model::Release;
+use kctl_core::state::operation::Verdict;
+use kctl_core::state::pruning::{self, Need};
+use kctl_core::state::{ClusterState, Command};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
 use super::request;
-use crate::state::model::Release;
-use crate::state::operation::Verdict;
-use crate::state::pruning::{self, Need};
-use crate::state::{ClusterState, Command};
-use crate::views::ViewSources;
 
 #[derive(Default)]
 pub(crate) struct Pruning {

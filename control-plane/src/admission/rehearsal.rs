@@ -2,15 +2,15 @@
 //!
 //! That dry run is an operation, so the cluster cleans up after it even if its client has gone.
 
+use kctl_core::rollout::rehearsal::{choose_node, runs_former_release};
+use kctl_core::rollout::runbook;
+use kctl_core::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 
 use super::Decision;
-use crate::rollout::rehearsal::{choose_node, runs_former_release};
-use crate::rollout::runbook;
-use crate::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
-use crate::views::ViewSources;
 
 /// The state in which the operation's rehearsal starts; `None` if no user would expect one.
 pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {

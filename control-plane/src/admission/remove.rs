@@ -1,14 +1,14 @@
 //! Validates a request to remove a plugin, and builds its operation.
 
+use kctl_core::rollout::runbook;
+use kctl_core::state::operation::OperationKind;
+use kctl_core::state::rejections::not_installed;
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
 use super::{Decision, operation_request, policy, recognize_retry, request};
-use crate::rollout::runbook;
-use crate::state::operation::OperationKind;
-use crate::state::rejections::not_installed;
-use crate::views::ViewSources;
 
 pub(crate) fn remove(
     sources: ViewSources<'_>,

@@ -1,14 +1,13 @@
 //! Parses and validates the fields that many API requests share: names, targets, ids and reasons.
 
+use kctl_core::state::grouping;
+use kctl_core::state::model::{ClusterState, Target};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
-
-use crate::state::grouping;
-use crate::state::model::{ClusterState, Target};
 
 const DEFAULT_GROUP: &str = "default";
 const MAX_REASON: usize = 1_000;

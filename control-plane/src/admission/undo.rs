@@ -7,6 +7,10 @@
 //! A running operation locks the plugin. If it is a dry run, or traffic shows harm to clients, the
 //! undo does not fail on that lock: [`obstacle_to_undo`] says how to get past the operation.
 
+use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -17,10 +21,6 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::install::install_revision;
 use super::{Decision, hybrid, purpose, recognize_retry, request};
-use crate::state::history::{Revision, find_undo_target, last_removal_with_entities};
-use crate::state::model::{ClusterState, Group};
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
-use crate::views::ViewSources;
 
 /// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
 const UNSPECIFIED: u32 = 0;
@@ -271,8 +271,8 @@ fn add_attach_step(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::model::Target;
-    use crate::state::operation::OperationKind;
+    use kctl_core::state::model::Target;
+    use kctl_core::state::operation::OperationKind;
     use kctl_shared::digest::Digest;
     use kctl_shared::operation_id::OperationId;
 

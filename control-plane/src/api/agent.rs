@@ -20,13 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
+use kctl_core::rollout::lease::LEASE_MS;
+use kctl_core::rollout::migrations::may_finish;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::agent as pb;
+use kctl_shared::proto::agent::agent_message::Body as FromAgent;
+use kctl_shared::proto::agent::agent_service_server::AgentService;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::proto::agent::{
-    self as pb, agent_message::Body as FromAgent, agent_service_server::AgentService,
-};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 use tokio::sync::mpsc;
@@ -37,8 +39,6 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Api;
 use super::entities::Chunks;
 use crate::access::{Caller, FORWARDED, caller};
-use crate::rollout::lease::LEASE_MS;
-use crate::rollout::migrations::may_finish;
 use handshake::ConnectedAgent;
 use updates::LastSent;
 

@@ -6,6 +6,8 @@
 //! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
 //! are *join tokens*, which a new machine *redeems* for its first certificate.
 
+use kctl_core::state::Command;
+use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token, fingerprint};
 use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
@@ -14,14 +16,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::nonce;
-use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
+use kctl_shared::proto::v1;
+use kctl_shared::proto::v1::auth_service_server::AuthService;
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{Caller, Privilege, caller};
-use crate::state::Command;
-use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 
 /// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
 /// administrator still has access when they return.

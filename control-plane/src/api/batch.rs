@@ -3,6 +3,8 @@
 //! A *part* is the request for one plugin. [`admission`] validates it like a single request, and
 //! decides whether it needs an operation. One command then starts the operations of all parts.
 
+use kctl_core::state::Command;
+use kctl_core::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -12,8 +14,6 @@ use sha2::{Digest as _, Sha256};
 use super::plugin::{planned_response, started_response};
 use super::{Api, request};
 use crate::admission::{self, Decision};
-use crate::state::Command;
-use crate::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 
 /// The result of one part, from which its response is built.
 struct AdmittedPart {

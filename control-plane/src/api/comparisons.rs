@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use kctl_core::state::ClusterState;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::chunks;
@@ -28,8 +29,8 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::agent::config_answer_message::Part;
-use kctl_shared::proto::agent::{self as pb};
 use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
@@ -39,7 +40,6 @@ use super::Api;
 use super::entities::{Chunks, bad_message, stream_chunks};
 use crate::access::{caller, ensure_group_allowed, ensure_own_node};
 use crate::inventory::AgentRequest;
-use crate::state::ClusterState;
 
 /// The leader waits so much longer than the agent's own time limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);

@@ -10,19 +10,19 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use kctl_core::state::operation::{EntityWork, Operation};
 use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::agent::save_entities_message::Part;
-use kctl_shared::proto::agent::{self as pb};
 use kctl_shared::saved_entities::{check_size, decode, encode};
 use kctl_shared::spec::Grant;
 use tonic::{Response, Status, Streaming};
 
 use super::Api;
 use crate::access::{caller, ensure_own_node};
-use crate::state::operation::{EntityWork, Operation};
 
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
 

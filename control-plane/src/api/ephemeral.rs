@@ -9,6 +9,12 @@
 //! group.
 
 use futures_util::StreamExt as _;
+use kctl_core::desired::boot_spec;
+use kctl_core::rollout::failed_starts::FailedStart;
+use kctl_core::state::access::check_agent;
+use kctl_core::state::churn::Departure;
+use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use kctl_core::state::{ClusterState, Command};
 use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -24,12 +30,6 @@ use kctl_shared::version::kong_numbers;
 use super::Api;
 use super::entities::Chunks;
 use crate::access::{Privilege, caller, ensure_own_node, wait_for_token};
-use crate::desired::boot_spec;
-use crate::rollout::failed_starts::FailedStart;
-use crate::state::access::check_agent;
-use crate::state::churn::Departure;
-use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use crate::state::{ClusterState, Command};
 
 const MAX_REPORTED_CHARS: usize = 1100;
 

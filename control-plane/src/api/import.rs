@@ -1,6 +1,7 @@
 //! Packs a plugin's archive into a release, for API clients that cannot pack it as `kctl` does.
 
 use bytes::Bytes;
+use kctl_core::state::model::Release;
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_package::{ImportedPackage, LoadOptions};
 use kctl_shared::codes::Code;
@@ -11,7 +12,6 @@ use tokio::sync::Semaphore;
 
 use super::request;
 use super::upload::validate;
-use crate::state::model::Release;
 
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
 static UNPACK_PERMITS: Semaphore = Semaphore::const_new(2);

@@ -4,6 +4,10 @@
 //! steps, and proposes the result. If the operation has moved in between, the state machine rejects
 //! it as `SUPERSEDED`, and the leader expands again.
 
+use kctl_core::rollout::runbook;
+use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey};
+use kctl_core::state::{ClusterState, Command, batch};
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -13,10 +17,6 @@ use tonic::{Response, Status};
 
 use super::batch::derive_request_id;
 use super::{Api, request};
-use crate::rollout::runbook;
-use crate::state::operation::{Intervention, Operation, Phase, RequestKey};
-use crate::state::{ClusterState, Command, batch};
-use crate::views::ViewSources;
 
 /// Attempts when the operation moves between the expansion of a request and its proposal.
 const MAX_ATTEMPTS: usize = 5;

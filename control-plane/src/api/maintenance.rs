@@ -4,24 +4,24 @@
 //! A *hold* keeps a node or a group from changing. A *window* is a time in which changes are
 //! allowed.
 
+use kctl_core::rollout::fleet::{RejectReason, find_reject_reason};
+use kctl_core::state::Command;
+use kctl_core::state::access::Role;
+use kctl_core::state::maintenance::{GroupChange, NodeChange, unknown_node};
+use kctl_core::state::rejections::unknown_group;
+use kctl_core::state::window::Window;
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::v1::{self, group_service_server::GroupService};
+use kctl_shared::proto::v1::group_service_server::GroupService;
+use kctl_shared::proto::{agent as pb, v1};
 use kctl_shared::signature;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::ensure_role;
-use crate::rollout::fleet::{RejectReason, find_reject_reason};
-use crate::state::Command;
-use crate::state::access::Role;
-use crate::state::maintenance::{GroupChange, NodeChange, unknown_node};
-use crate::state::rejections::unknown_group;
-use crate::state::window::Window;
-use crate::views::ViewSources;
 
 /// The answer to an agent that needs a person's approval.
 pub(super) fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {

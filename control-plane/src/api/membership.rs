@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use kctl_core::state::members::MemberAddress;
+use kctl_core::state::{ClusterState, Command};
 use kctl_net::endpoint::is_encrypted;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -20,8 +22,6 @@ use super::{Api, request};
 use crate::membership::controller::with_members;
 use crate::membership::{MembershipView, ensure_quorum_without, levels, successor};
 use crate::raft::PEER_TIMEOUTS;
-use crate::state::members::MemberAddress;
-use crate::state::{ClusterState, Command};
 
 /// Time limit for a member to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);

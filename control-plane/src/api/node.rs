@@ -8,13 +8,16 @@
 
 use std::time::Duration;
 
+use kctl_core::rollout::fleet::{RejectReason, RejectedAgent};
+use kctl_core::state::maintenance::{NodeChange, unknown_node};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1::{self, node_service_server::NodeService};
+use kctl_shared::proto::v1;
+use kctl_shared::proto::v1::node_service_server::NodeService;
 use kctl_shared::spec::FoundPlugin;
 use kctl_shared::suggestion::SuggestedCommand;
 use tonic::{Request, Response, Status};
@@ -23,8 +26,6 @@ use super::maintenance::unknown_hold;
 use super::{Api, request};
 use crate::access::{caller, ensure_own_node};
 use crate::inventory::AgentRequest;
-use crate::rollout::fleet::{RejectReason, RejectedAgent};
-use crate::state::maintenance::{NodeChange, unknown_node};
 
 /// Time limit for an agent to pack and send a plugin.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,20 +3,21 @@
 //! For a change, [`crate::admission`] decides and this service starts the operation. The response
 //! does not wait for the rollout.
 
+use kctl_core::state::command::{Command, Event};
+use kctl_core::state::ensure_signed;
+use kctl_core::state::operation::Operation;
+use kctl_core::state::rejections::not_installed;
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1::{self, plugin_service_server::PluginService};
+use kctl_shared::proto::v1;
+use kctl_shared::proto::v1::plugin_service_server::PluginService;
 use kctl_shared::spec::Runtime;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::admission::{self, Decision, hybrid};
-use crate::state::command::{Command, Event};
-use crate::state::ensure_signed;
-use crate::state::operation::Operation;
-use crate::state::rejections::not_installed;
-use crate::views::ViewSources;
 
 impl Api {
     async fn execute_decision(

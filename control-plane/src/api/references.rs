@@ -5,21 +5,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kctl_core::state::operation::Operation;
+use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::proto::agent::{self as pb};
-use kctl_shared::proto::v1;
+use kctl_shared::proto::{agent as pb, v1};
 use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
 
 use super::Api;
 use crate::admission::hybrid::ConfigOwner;
 use crate::inventory::AgentRequest;
-use crate::state::operation::Operation;
-use crate::views::ViewSources;
 
 /// An agent answers within four seconds, with an error if its Kong has not responded by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,6 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::model::{ClusterState, Node};
+use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::views::ViewSources;
 use kctl_shared::attention::join_names;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
@@ -13,9 +16,6 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::Api;
 use crate::admission::hybrid::{ConfigOwner, peer_groups_with_role};
-use crate::state::model::{ClusterState, Node};
-use crate::state::operation::{Operation, OperationKind};
-use crate::views::ViewSources;
 
 impl Api {
     /// What the user still has to do before the plugin can be used; empty if nothing.

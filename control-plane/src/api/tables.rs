@@ -1,11 +1,11 @@
 //! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a
 //! removal drops them.
 
+use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::digest::Digest;
 
 use super::Api;
 use crate::artifacts::outline;
-use crate::state::operation::{Operation, OperationKind};
 
 impl Api {
     /// A sentence about the tables that a removal leaves in the database; empty if there are none.

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use kctl_core::state::Command;
+use kctl_core::state::operation::{Intervention, RequestKey};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -15,8 +17,6 @@ use super::Api;
 use super::batch::derive_request_id;
 use super::intervention::InterventionRequest;
 use crate::admission::{self, Decision, Obstacle, request};
-use crate::state::Command;
-use crate::state::operation::{Intervention, RequestKey};
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);

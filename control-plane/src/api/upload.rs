@@ -10,6 +10,8 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_core::state::command::Command;
+use kctl_core::state::model::{Release, RockOrigin};
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{MAX_VERSION, Package, is_version};
@@ -17,9 +19,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
-    self, artifact_service_server::ArtifactService, upload_message::Part,
-};
+use kctl_shared::proto::v1;
+use kctl_shared::proto::v1::artifact_service_server::ArtifactService;
+use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status, Streaming};
@@ -29,8 +31,6 @@ use super::{Api, request};
 use crate::access::caller;
 use crate::artifacts::outline;
 use crate::http::MemberReads as _;
-use crate::state::command::Command;
-use crate::state::model::{Release, RockOrigin};
 
 /// Bytes of each text of an origin.
 const MAX_ORIGIN_BYTES: usize = 512;

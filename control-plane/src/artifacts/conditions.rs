@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::ClusterState;
+use kctl_core::state::model::Release;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -9,8 +11,6 @@ use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::Failure;
 
 use crate::membership::HoldingsByMember;
-use crate::state::ClusterState;
-use crate::state::model::Release;
 
 pub(crate) fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
     let mut conditions = Vec::new();

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_net::tls::Keys;
@@ -17,15 +18,15 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
-use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
+use kctl_shared::proto::raft::peer_service_server::PeerService;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Artifacts, CountMissing};
 use crate::admission::request;
 use crate::raft::PEER_TIMEOUTS;
-use crate::state::members::MemberState;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

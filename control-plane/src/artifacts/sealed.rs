@@ -6,11 +6,10 @@
 
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
+use kctl_core::state::SealingKey;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use sha2::{Digest as _, Sha256};
-
-use crate::state::SealingKey;
 
 /// No archive starts with these bytes.
 const MAGIC: &[u8; 16] = b"\x89kctl-sealed-1\r\n";

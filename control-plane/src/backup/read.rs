@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use kctl_core::state::ClusterState;
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
@@ -21,7 +22,6 @@ use super::{
     Part, STATE_ENTRY,
 };
 use crate::artifacts::{file_name, verify_digest};
-use crate::state::ClusterState;
 
 /// Same limit as for a snapshot between members.
 const MAX_STATE_BYTES: u64 = 512 * 1024 * 1024;

@@ -13,6 +13,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kctl_core::state::members::MemberAddress;
+use kctl_core::state::{LogStamp, restore_from_backup};
 use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -23,8 +25,6 @@ use serde::Serialize;
 use super::read::read;
 use crate::artifacts::file_name;
 use crate::raft::seed;
-use crate::state::members::MemberAddress;
-use crate::state::{LogStamp, restore_from_backup};
 
 /// Distance between the backup's last index and the start of the new log: more than the former
 /// cluster can have written since the backup.

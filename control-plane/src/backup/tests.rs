@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures_util::{FutureExt as _, TryStreamExt as _};
+use kctl_core::state::ClusterState;
+use kctl_core::state::members::MemberAddress;
+use kctl_core::state::model::Release;
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 
@@ -12,9 +15,6 @@ use super::restore::{RestoreOptions, restore};
 use super::write::Writer;
 use super::*;
 use crate::raft::StateAtIndex;
-use crate::state::ClusterState;
-use crate::state::members::MemberAddress;
-use crate::state::model::Release;
 
 fn package() -> Package {
     let file = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());

@@ -5,6 +5,7 @@
 //! `Authorization` header, or else its session cookie.
 
 use axum::http::{HeaderMap, header};
+use kctl_core::state::access::Role;
 use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -14,7 +15,6 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 use crate::access::{Caller, Privilege};
-use crate::state::access::Role;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Viewer {

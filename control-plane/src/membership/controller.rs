@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
+use kctl_core::state::members::MemberState;
 use tokio::sync::watch;
 
 use super::{Holdings, HoldingsByMember, MembershipChange, MembershipView, levels, next_change};
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
-use crate::state::members::MemberState;
 use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.

@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
+use kctl_core::state::members::MemberState;
 use kctl_shared::fault::Fault;
 
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
-use crate::state::members::MemberState;
 
 /// Longer than an election takes. Asking is cheap.
 const ASK_AFTER_SILENCE: Duration = Duration::from_secs(3);

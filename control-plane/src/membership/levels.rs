@@ -8,6 +8,7 @@
 //! also the first byte of a snapshot, and a file in the data directory. Agents get specs cut to
 //! their own level.
 
+use kctl_core::state::Command;
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -18,7 +19,6 @@ use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use super::{HoldingsByMember, ensure_all_support, next_level};
 use crate::artifacts::Artifacts;
 use crate::raft::{Consensus, PEER_TIMEOUTS};
-use crate::state::Command;
 
 /// Holds back commands that some member could not decode. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 //! [`OperationCounters::count`] is called at each *milestone* of an operation: when a step is over,
 //! when a rollback begins, and when the operation ends.
 
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use kctl_shared::time::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -10,7 +11,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 use crate::milestones::{Milestone, rollback_started_at};
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
 const OUTCOMES: [Phase; 4] = [
     Phase::Succeeded,

@@ -2,18 +2,16 @@
 //! and every stream to a peer carries the same bytes. The decoded commands are kept beside them
 //! until they are applied, which happens once.
 
-use std::fmt;
-use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
+use kctl_core::state::command::Command;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::state::command::Command;
 
 /// The commands of several concurrent callers that share an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

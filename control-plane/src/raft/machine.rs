@@ -14,6 +14,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_core::state::members::record_configuration;
+use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
@@ -27,8 +29,6 @@ use super::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode,
     encode,
 };
-use crate::state::members::record_configuration;
-use crate::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 
 const HEAD_KEY: &[u8] = b"head";
 const BODY_PREFIX: &[u8] = b"snap/";

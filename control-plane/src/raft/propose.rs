@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kctl_core::state::{CONTROL_PLANE, Command};
 use kctl_shared::time::Timestamp;
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
@@ -11,7 +12,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::Consensus;
 use super::machine::StateMachine;
 use super::types::{CommandBatch, Commands, Outcome, TypeConfig};
-use crate::state::{CONTROL_PLANE, Command};
 
 /// Most entries in progress at once: one is written while the next one fills.
 const IN_FLIGHT: usize = 2;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_core::state::ClusterState;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::Membership;
@@ -14,7 +15,6 @@ use super::disk::{Disk, SledDisk};
 use super::log;
 use super::machine::StateMachine;
 use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
-use crate::state::ClusterState;
 
 /// Elections start after this term. All members must be seeded with the same term, or their logs
 /// would differ.

@@ -9,9 +9,11 @@
 
 use std::sync::Arc;
 
+use kctl_core::state::ClusterState;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::raft::{self as pb, raft_service_server::RaftService};
+use kctl_shared::proto::raft as pb;
+use kctl_shared::proto::raft::raft_service_server::RaftService;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -28,7 +30,6 @@ use super::read::ReadBarrier;
 use super::roster::Roster;
 use super::types::{FORMAT, Snapshot, TypeConfig, check_level, decode, encode};
 use super::wire;
-use crate::state::ClusterState;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;

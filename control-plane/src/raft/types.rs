@@ -1,6 +1,7 @@
 //! Binds openraft's generic types to ours: an entry holds a batch of commands, and applying it
 //! returns the outcome of each.
 
+use kctl_core::state::command::{Event, Rejection};
 use kctl_shared::fault::Fault;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
@@ -8,8 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use kctl_core::record::{FORMAT, decode, encode};
 
 pub use super::batch::{CommandBatch, Commands};
-use crate::state::command::{Event, Rejection};
-pub use crate::state::members::MemberAddress;
+pub use kctl_core::state::members::MemberAddress;
 
 /// The result of one command.
 pub type Outcome = Result<Vec<Event>, Rejection>;

@@ -5,6 +5,8 @@
 //! once that key comes first in the file of every member.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_core::state::ClusterState;
+use kctl_core::state::members::MemberState;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -13,8 +15,6 @@ use kctl_shared::proto::v1::Condition;
 
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::membership::HoldingsByMember;
-use crate::state::ClusterState;
-use crate::state::members::MemberState;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the
 /// certificate authority, or else the key that the cluster created itself.

@@ -7,8 +7,8 @@
 //! Members remember each other's stores, and reject a known id that comes with a new store.
 
 use kctl_control_plane::raft::seed;
-use kctl_control_plane::state::members::MemberState;
-use kctl_control_plane::state::restore_from_backup;
+use kctl_core::state::members::MemberState;
+use kctl_core::state::restore_from_backup;
 use kctl_shared::codes::Code;
 
 use super::*;
@@ -365,7 +365,7 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     let restored_epoch = 9;
     let captured = cluster.running[&cluster.leader().await].consensus.capture();
     let mut state = captured.state.clone();
-    let at = kctl_control_plane::state::LogStamp {
+    let at = kctl_core::state::LogStamp {
         index: captured.index + 1_000,
         offset: 0,
         proposed_at: state.clock,

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kctl_control_plane::rollout::traffic::summary::SEPARATOR;
+use kctl_core::rollout::traffic::summary::SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{StepKind, StepPhase};
 use kctl_shared::operation_log::step_title;

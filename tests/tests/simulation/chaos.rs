@@ -8,7 +8,7 @@
 //! Adding or reordering a random draw changes every schedule, including those of the recorded
 //! seeds.
 
-use kctl_control_plane::state::operation::{Operation, OperationKind};
+use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 

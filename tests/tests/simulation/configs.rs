@@ -16,8 +16,8 @@ mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_control_plane::state::configs::{Configs, suspended_plugins};
-use kctl_control_plane::state::{ClusterState, Command};
+use kctl_core::state::configs::{Configs, suspended_plugins};
+use kctl_core::state::{ClusterState, Command};
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};

@@ -28,12 +28,12 @@ mod agent_events;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_control_plane::state::ephemeral::EphemeralChange;
-use kctl_control_plane::state::maintenance::NodeChange;
-use kctl_control_plane::state::operation::{
+use kctl_core::state::ephemeral::EphemeralChange;
+use kctl_core::state::maintenance::NodeChange;
+use kctl_core::state::operation::{
     Operation, OperationKind, Phase, Step, StepKind, StepPhase, Verdict,
 };
-use kctl_control_plane::state::{ClusterState, Command, invariants};
+use kctl_core::state::{ClusterState, Command, invariants};
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 

@@ -37,10 +37,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use invariants::Violation;
-use kctl_control_plane::state::operation::{Operation, OperationKind, Phase};
+use kctl_core::state::operation::{Operation, OperationKind, Phase};
 use kctl_shared::codes::Code;
 use rand::RngExt as _;
+
+use invariants::Violation;
 use world::{Tracing, World};
 
 /// The runs allocate and free millions of small objects.

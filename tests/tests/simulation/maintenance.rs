@@ -14,9 +14,9 @@
 //! `member` is the index of the control plane member that gets a request. Labels such as "node
 //! held" name an event in the statistics of a run.
 
-use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::state::Command;
-use kctl_control_plane::state::maintenance::{GroupChange, NodeChange};
+use kctl_core::desired::node_spec;
+use kctl_core::state::Command;
+use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use rand::RngExt as _;

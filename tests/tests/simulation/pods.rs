@@ -14,11 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_agent_core::ledger_state::LedgerState;
-use kctl_control_plane::desired::{boot_spec, node_spec};
-use kctl_control_plane::state::churn::Departure;
-use kctl_control_plane::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use kctl_control_plane::state::maintenance::known_since;
-use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
+use kctl_core::desired::{boot_spec, node_spec};
+use kctl_core::state::churn::Departure;
+use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use kctl_core::state::maintenance::known_since;
+use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::name::NodeId;
 use kctl_shared::nonce;
 use kctl_shared::spec::NodeSpec;

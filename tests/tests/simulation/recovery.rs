@@ -9,9 +9,9 @@
 
 use std::collections::BTreeSet;
 
-use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::state::maintenance::GroupChange;
-use kctl_control_plane::state::operation::{Operation, Phase};
+use kctl_core::desired::node_spec;
+use kctl_core::state::maintenance::GroupChange;
+use kctl_core::state::operation::{Operation, Phase};
 use kctl_shared::name::{NodeId, PluginName};
 use rand::RngExt as _;
 

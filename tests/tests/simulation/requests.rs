@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use kctl_control_plane::rollout::runbook;
-use kctl_control_plane::state::history::last_removal_with_entities;
-use kctl_control_plane::state::model::{Release, Target};
-use kctl_control_plane::state::operation::{
+use kctl_core::rollout::runbook;
+use kctl_core::state::history::last_removal_with_entities;
+use kctl_core::state::model::{Release, Target};
+use kctl_core::state::operation::{
     Intervention, Interventions, Operation, OperationKind, Phase, Policy, RequestKey, Step,
     StepKind,
 };
-use kctl_control_plane::state::{ClusterState, Command};
+use kctl_core::state::{ClusterState, Command};
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};

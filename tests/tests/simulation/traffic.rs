@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use kctl_agent_core::reconcile::AgentPolicy;
-use kctl_control_plane::state::Command;
-use kctl_control_plane::state::operation::{Phase, StepKind, TrafficCheck};
+use kctl_core::state::Command;
+use kctl_core::state::operation::{Phase, StepKind, TrafficCheck};
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::NodeSpec;

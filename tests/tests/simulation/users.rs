@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_control_plane::state::{ClusterState, Command};
+use kctl_core::state::{ClusterState, Command};
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use rand::RngExt as _;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_agent_core::boot_plan::{plan, record_arranged};
 use kctl_agent_core::ledger_state::LedgerState;
-use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
+use kctl_core::desired::node_spec;
+use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, NodeSpec, Placement, ReleaseRef};
 use kctl_shared::time::Timestamp;

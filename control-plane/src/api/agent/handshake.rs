@@ -11,6 +11,11 @@
 //! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
 //! desired states. An *ephemeral* node joins and leaves without a person's approval.
 
+use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_core::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
+use kctl_core::state::access::check_agent;
+use kctl_core::state::ephemeral::AgentStart;
+use kctl_core::state::{Command, plan_registration};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -26,11 +31,6 @@ use crate::api::ephemeral;
 use crate::api::maintenance::approval_required;
 use crate::api::references::ReferenceQueries;
 use crate::inventory::{AgentRequest, SessionHandle};
-use crate::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use crate::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
-use crate::state::access::check_agent;
-use crate::state::ephemeral::AgentStart;
-use crate::state::{Command, plan_registration};
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
+use kctl_core::desired::node_spec;
+use kctl_core::rollout::route_watches::{self, WatchVersion, WatchedChange};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::nonce;
-use kctl_shared::proto::agent::{self as pb, control_message::Body as ToAgent};
+use kctl_shared::proto::agent as pb;
+use kctl_shared::proto::agent::control_message::Body as ToAgent;
 use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::NodeSpec;
 
 use super::handshake::ConnectedAgent;
 use super::{AgentStream, SessionEnded};
-use crate::desired::node_spec;
-use crate::rollout::route_watches::{self, WatchVersion, WatchedChange};
 
 /// The values that the agent got last, so that only changes are sent.
 #[derive(Default)]

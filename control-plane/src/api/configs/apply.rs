@@ -5,6 +5,10 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
+use kctl_core::rollout::route_watches::collect_scopes;
+use kctl_core::state::command::{Command, Event};
+use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
+use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::{self, Json};
@@ -21,10 +25,6 @@ use super::views::summarize;
 use crate::admission;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
-use crate::rollout::route_watches::collect_scopes;
-use crate::state::command::{Command, Event};
-use crate::state::configs::{ConfigRevision, RevisionWatch};
-use crate::state::operation::{RequestKey, TrafficCheck};
 
 /// How often a request is merged anew when others commit first.
 const MAX_ATTEMPTS: usize = 8;

@@ -11,6 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::state::access::Role;
+use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::{self, Answer, Assumptions, ConfigSet, Listing, Question};
@@ -24,9 +27,6 @@ use super::views::{change_view, problem_view};
 use crate::access::ensure_role;
 use crate::admission;
 use crate::api::Api;
-use crate::state::access::Role;
-use crate::state::configs::{ConfigRevision, is_outdated, is_suspended};
-use crate::state::operation::TrafficCheck;
 
 /// The result of comparing a request with Kong.
 pub(super) struct ComparedRequest {

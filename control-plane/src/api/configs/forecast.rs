@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::exchange::{Assumptions, InheritedConfig};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{DeclaredObject, ScopeKind};
@@ -13,7 +14,6 @@ use serde_json::Value;
 use super::{non_empty, parse_allowed_group, parse_change};
 use crate::admission;
 use crate::api::{Api, request};
-use crate::state::operation::TrafficCheck;
 
 impl Api {
     pub(super) async fn forecast_configs(

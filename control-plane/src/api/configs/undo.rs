@@ -5,6 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::ClusterState;
+use kctl_core::state::configs::is_outdated;
+use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_kong_config::exchange;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -15,9 +18,6 @@ use kctl_shared::time::Timestamp;
 
 use super::{ConfigUpdate, parse_allowed_group};
 use crate::api::{Api, request};
-use crate::state::ClusterState;
-use crate::state::configs::is_outdated;
-use crate::state::operation::{RequestKey, TrafficCheck};
 
 /// The value of `UndoConfigsRequest::to` if the user named no revision.
 const UNSPECIFIED: u32 = 0;

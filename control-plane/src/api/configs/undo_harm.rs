@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kctl_core::state::command::Command;
+use kctl_core::state::configs::WatchOutcome;
+use kctl_core::state::operation::TrafficCheck;
+use kctl_core::state::{CONTROL_PLANE, ClusterState};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
@@ -18,10 +22,6 @@ use tokio::time::Instant;
 use super::apply::{ConfigUpdate, NO_REVISION};
 use crate::access::{Caller, Privilege};
 use crate::api::Api;
-use crate::state::command::Command;
-use crate::state::configs::WatchOutcome;
-use crate::state::operation::TrafficCheck;
-use crate::state::{CONTROL_PLANE, ClusterState};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After this time of failures, the undo is left to a person.

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::rollout::traffic::summary::OLDER_MEMBER;
+use kctl_core::state::configs::ConfigRevision;
+use kctl_core::views::{ViewSources, error};
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
@@ -10,9 +13,6 @@ use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 
 use crate::plugin_config;
-use crate::rollout::traffic::summary::OLDER_MEMBER;
-use crate::state::configs::ConfigRevision;
-use crate::views::{ViewSources, error};
 
 /// Describes one configuration. It is *foreign* if kctl does not manage it, and has *drift* if it
 /// was changed in Kong without kctl.

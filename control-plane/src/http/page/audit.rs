@@ -1,6 +1,7 @@
 //! `/audit`: who changed what, newest first.
 
 use askama::Template;
+use kctl_core::state::CONTROL_PLANE;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
@@ -10,7 +11,6 @@ use super::moment::Moment;
 use super::paging::Paging;
 use super::request::{Parameters, matches_filter};
 use super::{Content, PageRequest, clip, link};
-use crate::state::CONTROL_PLANE;
 
 const PAGE_SIZE: usize = 100;
 

@@ -4,6 +4,8 @@
 use std::cmp::Reverse;
 
 use askama::Template;
+use kctl_core::state::CONTROL_PLANE;
+use kctl_core::state::model::DETAILED_OPERATIONS;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{NodeResult, StepPhase};
 use kctl_shared::operation_log::step_title;
@@ -26,8 +28,6 @@ use super::request::Cached;
 use super::summary::operation_title;
 use super::{Content, Page, PageRequest};
 use crate::http::lookup;
-use crate::state::CONTROL_PLANE;
-use crate::state::model::DETAILED_OPERATIONS;
 
 /// Newest events that the page shows.
 const MAX_EVENTS: usize = 50;

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::state::Command;
 use kctl_shared::time::Timestamp;
 use openraft::{EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::raft::types::{CommandBatch, Commands, MemberAddress, StoredMembership, decode, encode};
-use crate::state::Command;
 
 /// One message a line: its name, and its bytes in hexadecimal.
 const RELEASED_MESSAGES: &str = include_str!("../../../../tests/released/raft-messages.txt");

@@ -13,7 +13,7 @@
 
 use std::path::Path;
 
-use kctl_control_plane::state::batch::MAX_BATCH;
+use kctl_core::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{RemoveBatchRequest, RolloutPolicy};

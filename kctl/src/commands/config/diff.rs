@@ -1,6 +1,6 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
-use kctl_control_plane::state::batch::MAX_BATCH;
+use kctl_core::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 
 use super::files::Files;

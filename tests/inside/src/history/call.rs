@@ -3,10 +3,10 @@
 //! A test sends each [`Call`] to real members. The checker later performs the same call on a plain
 //! [`ClusterState`], and compares the results. A node's *boot* counts the starts of its agent.
 
-use kctl_control_plane::state::audit::Audit;
-use kctl_control_plane::state::model::{NodeFacts, Release};
-use kctl_control_plane::state::operation::{Operation, Step, StepKind};
-use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
+use kctl_core::state::audit::Audit;
+use kctl_core::state::model::{NodeFacts, Release};
+use kctl_core::state::operation::{Operation, Step, StepKind};
+use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};

@@ -1,10 +1,10 @@
 //! How simulated users change plugin configurations: through kctl, which makes a new revision of
 //! the group's set of configurations, or directly in Kong, which causes drift.
 
-use kctl_control_plane::state::Command;
-use kctl_control_plane::state::configs::{ConfigRevision, is_suspended};
-use kctl_control_plane::state::maintenance::GroupChange;
-use kctl_control_plane::state::operation::RequestKey;
+use kctl_core::state::Command;
+use kctl_core::state::configs::{ConfigRevision, is_suspended};
+use kctl_core::state::maintenance::GroupChange;
+use kctl_core::state::operation::RequestKey;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Stage;

@@ -17,7 +17,7 @@
 //! An *entity* is a plugin configuration in Kong, the *purge* is the step of a removal that deletes
 //! files, and a *pod* is an ephemeral node.
 
-use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Placement, ReleaseRef};
 

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use kctl_control_plane::state::access::Role;
+use kctl_core::state::access::Role;
 use kctl_net::tls::{Material, Token};
 use kctl_shared::certificate::JoinRole;
 use kctl_shared::codes::{Code, Topic};

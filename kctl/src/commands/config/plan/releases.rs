@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_control_plane::state::batch::MAX_BATCH;
+use kctl_core::state::batch::MAX_BATCH;
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -4,14 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::rollout::fleet::{AgentReport, Fleet, ReportInterner};
-use kctl_control_plane::rollout::runbook;
-use kctl_control_plane::state::model::{NodeFacts, Release, Target};
-use kctl_control_plane::state::operation::{
-    Operation, OperationKind, Phase, Policy, StepKind, Verdict,
-};
-use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
+use kctl_core::desired::node_spec;
+use kctl_core::rollout::fleet::{AgentReport, Fleet, ReportInterner};
+use kctl_core::rollout::runbook;
+use kctl_core::state::model::{NodeFacts, Release, Target};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, StepKind, Verdict};
+use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_inside_tests::fleet::agents::{ready_kong, verified_statuses};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;

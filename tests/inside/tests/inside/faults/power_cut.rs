@@ -19,8 +19,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kctl_control_plane::state::Command as Change;
-use kctl_control_plane::state::model::NodeFacts;
+use kctl_core::state::Command as Change;
+use kctl_core::state::model::NodeFacts;
 use kctl_inside_tests::raft_members::Members;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_tests::daemon::free_addresses;

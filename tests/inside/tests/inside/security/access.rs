@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kctl_control_plane::access::table::{AccessRule, TABLE};
-use kctl_control_plane::state::access::Role;
+use kctl_core::state::access::Role;
 use kctl_net::network::{Dialer, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_shared::certificate::Subject;

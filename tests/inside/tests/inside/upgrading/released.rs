@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex};
 use kctl_control_plane::artifacts::{Artifacts, MemberKeys};
 use kctl_control_plane::backup::read::inspect;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, Sled};
-use kctl_control_plane::state::ClusterState;
 use kctl_control_plane::vault::Vault;
-use kctl_control_plane::views::ViewSources;
+use kctl_core::state::ClusterState;
+use kctl_core::views::ViewSources;
 use kctl_kong_adapter::adapter_state::AdapterState;
 use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network, dialer};
@@ -382,7 +382,7 @@ fn the_state_of_agents_opens_and_loses_no_field() {
                 commit,
             );
             // Another hash would make the agent reject the spec that it has.
-            let spec = kctl_control_plane::desired::node_spec(&state, node);
+            let spec = kctl_core::desired::node_spec(&state, node);
             assert_eq!(spec.hash(), record.spec.unwrap().hash(), "{commit}, {node}");
 
             let adapter_state = released.json(&format!("agents/{node}/kong.json"));

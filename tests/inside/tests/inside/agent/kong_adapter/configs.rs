@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::state::ClusterState;
+use kctl_core::desired::node_spec;
+use kctl_core::state::ClusterState;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
 use kctl_node_agent::entities::configs::exchange::Exchange;
 use kctl_node_agent::entities::configs::run;

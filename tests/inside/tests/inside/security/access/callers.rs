@@ -4,8 +4,8 @@
 use kctl_control_plane::access::{
     Caller, Privilege, caller, ensure_command_allowed, ensure_group_allowed, ensure_role,
 };
-use kctl_control_plane::state::access::Role;
-use kctl_control_plane::state::{ClusterState, Command};
+use kctl_core::state::access::Role;
+use kctl_core::state::{ClusterState, Command};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kctl_control_plane::access::table::TABLE;
-use kctl_control_plane::state::access::Role;
+use kctl_core::state::access::Role;
 use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
 use kctl_sandbox::dev::access::load_admin_credentials;

@@ -39,6 +39,7 @@ use kctl_core::state::maintenance::unknown_node;
 use kctl_core::state::members::MemberAddress;
 use kctl_core::state::{LogStamp, apply};
 use kctl_core::views::ViewSources;
+use kctl_raft::{Consensus, ProposeError};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
@@ -54,7 +55,6 @@ use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::inventory::{AgentRequest, Inventory};
 use crate::membership::levels::Levels;
-use crate::raft::{Consensus, ProposeError};
 use crate::status_publisher::StatusPublisher;
 use crate::vault::Vault;
 

@@ -23,6 +23,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kctl_net::network::Dialer;
+use kctl_raft::{Consensus, MemberInfo};
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -35,11 +36,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::{Holdings, HoldingsByMember, levels};
-use crate::raft::{Consensus, MemberInfo};
-pub use peer::MemberKeys;
-pub use read_cache::CachedArtifact;
 use read_cache::ReadCache;
 use store::FileStore;
+
+pub use peer::MemberKeys;
+pub use read_cache::CachedArtifact;
 pub(crate) use store::{file_name, outline, verify_digest};
 
 /// How often a member looks for missing artifacts of the catalogue.

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use kctl_core::state::SealingKey;
 use kctl_net::endpoint;
 use kctl_net::tls::{is_host, join_token};
+use kctl_raft::MemberAddress;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use serde::Deserialize;
 
-use crate::raft::MemberAddress;
 use crate::webhook::{self, WebhookConfig};
 
 #[derive(Clone, Debug, Deserialize)]

@@ -8,11 +8,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kctl_net::tls::write_private;
+use kctl_raft::Consensus;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-
-use crate::raft::Consensus;
 
 const LEVEL_FILE: &str = "feature-level";
 

@@ -31,7 +31,6 @@ mod milestones;
 pub mod orchestrator;
 pub mod plugin_config;
 pub mod ports;
-pub mod raft;
 pub mod server;
 mod stall;
 pub mod status_publisher;

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::ClusterState;
 use kctl_core::state::members::{Member, MemberAddress, MemberState};
+use kctl_raft::MemberInfo;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -26,8 +27,6 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::spec::DiskSpace;
-
-use crate::raft::MemberInfo;
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;

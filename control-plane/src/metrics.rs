@@ -10,6 +10,7 @@ mod operations;
 
 use std::sync::Arc;
 
+use kctl_raft::Consensus;
 use kctl_shared::proto::v1::StatusView;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -17,7 +18,6 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
 use crate::milestones;
-use crate::raft::Consensus;
 use error_history::ErrorHistory;
 use nodes::{NodeCounters, Tally};
 use operations::OperationCounters;

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use kctl_core::state::ClusterState;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
+use kctl_raft::Consensus;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
-
-use crate::raft::Consensus;
 
 /// Log entries closer together than this are examined together.
 const DEBOUNCE: Duration = Duration::from_millis(50);

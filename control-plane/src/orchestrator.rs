@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use kctl_core::rollout::{self, Plan, WaitingReport};
 use kctl_core::state::command::{Command, Event, Rejection};
+use kctl_raft::Consensus;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::inventory::Inventory;
-use crate::raft::Consensus;
 
 /// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
 /// silent.
@@ -196,7 +196,7 @@ mod tests {
     use kctl_shared::level::Level;
 
     use super::*;
-    use crate::raft::{ConsensusConfig, MemberAddress, Sled};
+    use kctl_raft::{ConsensusConfig, MemberAddress, Sled};
 
     #[test]
     fn one_lost_race_costs_no_time_and_the_pause_has_a_limit() {

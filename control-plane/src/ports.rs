@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use kctl_net::network::{Network, Tcp};
-
-use crate::raft::{Disks, Sled};
+use kctl_raft::{Disks, Sled};
 
 #[derive(Clone, Debug)]
 pub struct Ports {

@@ -11,6 +11,7 @@ use kctl_core::state::members::MemberAddress;
 use kctl_core::views::ViewSources;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
+use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
 use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
@@ -22,7 +23,6 @@ use crate::access::expiry;
 use crate::artifacts::conditions;
 use crate::inventory::Inventory;
 use crate::membership::HoldingsByMember;
-use crate::raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
 use crate::vault;
 
 /// Changes closer together than this are combined.

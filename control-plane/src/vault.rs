@@ -17,6 +17,7 @@ pub mod keys;
 use bytes::Bytes;
 use kctl_core::state::sealing::Sealing;
 use kctl_core::state::{ClusterState, Command, SealingKey};
+use kctl_raft::Consensus;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -25,7 +26,6 @@ use tokio_util::sync::CancellationToken;
 use crate::artifacts::Artifacts;
 use crate::artifacts::sealed::{self, id_of, missing_key_error, sealed_with};
 use crate::membership::HoldingsByMember;
-use crate::raft::Consensus;
 
 /// Keeps former keys apart from other sealed data.
 const FORMER_KEY_CONTEXT: &str = "former sealing key";

@@ -11,6 +11,7 @@ mod stalls;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_raft::Consensus;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1::StatusView;
@@ -18,16 +19,15 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use config::WebhookConfig;
-pub(crate) use config::table;
-
 use crate::metrics::WebhookCounters;
 use crate::milestones::{self, Milestone};
-use crate::raft::Consensus;
 use crate::status_publisher::StatusPublisher;
 use delivery::Receiver;
 use event::Event;
 use stalls::Stalls;
+
+pub use config::WebhookConfig;
+pub(crate) use config::table;
 
 /// Most events that wait for delivery.
 const QUEUE_CAPACITY: usize = 256;

@@ -13,6 +13,7 @@ use http::header::AUTHORIZATION;
 use kctl_core::state::CONTROL_PLANE;
 use kctl_core::state::access::{Role, TokenPurpose, check_holder};
 use kctl_net::tls::{CertificateStatus, Token};
+use kctl_raft::Consensus;
 use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
@@ -26,7 +27,6 @@ use super::forward::{self, FORWARDED};
 use super::new_tokens::wait_for_token;
 use super::table::AccessRule;
 use crate::config::Config;
-use crate::raft::Consensus;
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
 const MAX_CLIENT_NAME_CHARS: usize = 200;

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use kctl_net::network::{REDIRECT_UNLESS, Timeouts};
 use kctl_net::tls::CertificateStatus;
+use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -19,7 +20,6 @@ use tonic::transport::Channel;
 
 use super::table::AccessRule;
 use super::{Caller, ConnectionPeer};
-use crate::raft::PEER_TIMEOUTS;
 use crate::status_publisher::StatusPublisher;
 
 /// The header of a forwarded request: Base64 of the JSON of `Option<CertificateStatus>`.

@@ -29,6 +29,7 @@ use kctl_net::network::Network;
 use kctl_net::tls::{
     self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private,
 };
+use kctl_raft::Consensus;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -40,7 +41,6 @@ use tokio_util::sync::CancellationToken;
 use super::CertificateNames;
 use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
-use crate::raft::Consensus;
 use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_net::tls::{Authority, Keys, Material, fingerprint};
+use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::attention::join_names;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -21,7 +22,6 @@ use kctl_shared::time::Timestamp;
 use super::Api;
 use crate::access::CertificateNames;
 use crate::access::identity::RENEWAL_CHECK_INTERVAL;
-use crate::raft::PEER_TIMEOUTS;
 
 /// How long members and connected agents need to follow a new authority.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kctl_core::state::members::MemberAddress;
 use kctl_core::state::{ClusterState, Command};
 use kctl_net::endpoint::is_encrypted;
+use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -21,7 +22,6 @@ use kctl_shared::proto::v1::{
 use super::{Api, request};
 use crate::membership::controller::with_members;
 use crate::membership::{MembershipView, ensure_quorum_without, levels, successor};
-use crate::raft::PEER_TIMEOUTS;
 
 /// Time limit for a member to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,6 +14,7 @@ use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_net::tls::Keys;
+use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -26,7 +27,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Artifacts, CountMissing};
 use crate::admission::request;
-use crate::raft::PEER_TIMEOUTS;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kctl_net::blob::{Blob, Spool};
 use kctl_package::Package;
 use kctl_package::limits::MAX_ARTIFACT;
+use kctl_raft::Consensus;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -22,9 +23,7 @@ use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::saved_entities::MAX_ENCODED_BYTES;
 use tokio::sync::OwnedMutexGuard;
 
-use super::Artifacts;
-use super::sealed;
-use crate::raft::Consensus;
+use super::{Artifacts, sealed};
 
 const RELEASE_EXTENSION: &str = "tar";
 const SEALED_EXTENSION: &str = "sealed";

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use kctl_core::state::members::MemberAddress;
 use kctl_core::state::{LogStamp, restore_from_backup};
 use kctl_net::blob::Blob;
+use kctl_raft::seed;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -24,7 +25,6 @@ use serde::Serialize;
 
 use super::read::read;
 use crate::artifacts::file_name;
-use crate::raft::seed;
 
 /// Distance between the backup's last index and the start of the new log: more than the former
 /// cluster can have written since the backup.

@@ -8,13 +8,13 @@ use kctl_core::state::ClusterState;
 use kctl_core::state::members::MemberAddress;
 use kctl_core::state::model::Release;
 use kctl_package::Package;
+use kctl_raft::StateAtIndex;
 use kctl_shared::codes::Code;
 
 use super::read::inspect;
 use super::restore::{RestoreOptions, restore};
 use super::write::Writer;
 use super::*;
-use crate::raft::StateAtIndex;
 
 fn package() -> Package {
     let file = |name: &str, text: &str| (name.to_owned(), text.as_bytes().to_vec());

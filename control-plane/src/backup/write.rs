@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use futures_util::Stream;
 use kctl_net::blob::Blob;
+use kctl_raft::StateAtIndex;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -16,7 +17,6 @@ use super::{
     Part, STATE_ENTRY,
 };
 use crate::artifacts::{Artifacts, file_name};
-use crate::raft::StateAtIndex;
 
 /// Tar pads every entry to a multiple of this size.
 const TAR_BLOCK: usize = 512;

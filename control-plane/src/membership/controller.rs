@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 use kctl_core::state::members::MemberState;
+use kctl_raft::Consensus;
 use tokio::sync::watch;
 
 use super::{Holdings, HoldingsByMember, MembershipChange, MembershipView, levels, next_change};
 use crate::artifacts::Artifacts;
-use crate::raft::Consensus;
 use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use kctl_core::state::members::MemberState;
+use kctl_raft::Consensus;
 use kctl_shared::fault::Fault;
 
 use crate::artifacts::Artifacts;
-use crate::raft::Consensus;
 
 /// Longer than an election takes. Asking is cheap.
 const ASK_AFTER_SILENCE: Duration = Duration::from_secs(3);

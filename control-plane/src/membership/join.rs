@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use kctl_net::network::Dialer;
+use kctl_raft::{Consensus, PEER_TIMEOUTS};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::JoinRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-
-use crate::raft::{Consensus, PEER_TIMEOUTS};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.

@@ -10,6 +10,7 @@
 
 use kctl_core::state::Command;
 use kctl_net::network::Dialer;
+use kctl_raft::{Consensus, PEER_TIMEOUTS};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -18,7 +19,6 @@ use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
 use super::{HoldingsByMember, ensure_all_support, next_level};
 use crate::artifacts::Artifacts;
-use crate::raft::{Consensus, PEER_TIMEOUTS};
 
 /// Holds back commands that some member could not decode. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use kctl_agent_core::gateway::Runtime as _;
 use kctl_control_plane::config::{Config as MemberConfig, Listen};
-use kctl_control_plane::raft::MemberAddress;
 use kctl_control_plane::{ports, server};
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong::scratch;
@@ -22,6 +21,7 @@ use kctl_kong_adapter::Kong;
 use kctl_net::in_process::InProcess;
 use kctl_node_agent::config::Config;
 use kctl_node_agent::entry;
+use kctl_raft::MemberAddress;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

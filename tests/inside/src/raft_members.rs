@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_net::network::{Tcp, dialer};
+use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_tests::wait::until_async;

@@ -13,10 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use kctl_control_plane::config::{Config as MemberConfig, Listen};
 use kctl_control_plane::ports::Ports as MemberPorts;
-use kctl_control_plane::raft::MemberAddress;
 use kctl_control_plane::server;
 use kctl_node_agent::config::{Config as AgentConfig, Drift, KongSection};
 use kctl_node_agent::entry::{self, Ports as AgentPorts};
+use kctl_raft::MemberAddress;
 use kctl_shared::runtime;
 use kctl_shared::time::Timestamp;
 use rand::rngs::SmallRng;

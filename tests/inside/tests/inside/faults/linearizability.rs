@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use kctl_control_plane::raft::{Consensus, ProposeError};
 use kctl_inside_tests::history::{Call, CallResult, Event, Kind, Verdict, check, to_call_result};
 use kctl_inside_tests::raft_members::Members;
+use kctl_raft::{Consensus, ProposeError};
 use kctl_tests::daemon::free_addresses;
 use kctl_tests::random::{SeededRng, env_number};
 use serde_json::json;

@@ -7,10 +7,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use kctl_control_plane::raft::{MemberAddress, seed};
 use kctl_core::state::members::{Member, MemberState};
 use kctl_core::state::{self, ClusterState};
 use kctl_inside_tests::raft_members::Members;
+use kctl_raft::{MemberAddress, seed};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::proto::agent as pb;

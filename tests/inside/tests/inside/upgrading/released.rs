@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex};
 
 use kctl_control_plane::artifacts::{Artifacts, MemberKeys};
 use kctl_control_plane::backup::read::inspect;
-use kctl_control_plane::raft::{Consensus, ConsensusConfig, Sled};
 use kctl_control_plane::vault::Vault;
 use kctl_core::state::ClusterState;
 use kctl_core::views::ViewSources;
@@ -27,6 +26,7 @@ use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network, dialer};
 use kctl_net::tls::{Alpn, Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_node_agent::ledger::Ledger;
+use kctl_raft::{Consensus, ConsensusConfig, Sled};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::AuditRequest;

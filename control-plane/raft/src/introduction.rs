@@ -1,4 +1,4 @@
-//! Introduces this member to the others. They exchange the [`super::roster`], which maps each
+//! Introduces this member to the others. They exchange the [`crate::roster`], which maps each
 //! member to the random id of its store on disk.
 //!
 //! A *founder* is one of the members that a new cluster is configured with. A founder with an empty
@@ -15,10 +15,10 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::machine::StateMachine;
-use super::network::Network;
-use super::roster::{StoreIds, UNNAMED};
-use super::types::{MemberAddress, TypeConfig};
+use crate::machine::StateMachine;
+use crate::network::Network;
+use crate::roster::{StoreIds, UNNAMED};
+use crate::types::{MemberAddress, TypeConfig};
 
 /// How long a new founder waits for all others before a majority is enough. If this member
 /// has lost a store, the slowest founder may be the only one that knows of it.
@@ -52,7 +52,7 @@ impl Introduction {
             self.raft
                 .initialize(members)
                 .await
-                .map_err(|error| super::internal_fault("raft", error))?;
+                .map_err(|error| crate::internal_fault("raft", error))?;
         }
         self.network.roster.activate();
         Ok(())

@@ -6,9 +6,9 @@
 //! A member that lost its store has forgotten its votes, so it must not return under its old id.
 //! Members remember each other's stores, and reject a known id that comes with a new store.
 
-use kctl_control_plane::raft::seed;
 use kctl_core::state::members::MemberState;
 use kctl_core::state::restore_from_backup;
+use kctl_raft::seed;
 use kctl_shared::codes::Code;
 
 use super::*;

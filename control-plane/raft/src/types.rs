@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use kctl_core::record::{FORMAT, decode, encode};
 
-pub use super::batch::{CommandBatch, Commands};
+pub use crate::batch::{CommandBatch, Commands};
 pub use kctl_core::state::members::MemberAddress;
 
 /// The result of one command.

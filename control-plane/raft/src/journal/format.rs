@@ -16,7 +16,7 @@
 use std::io;
 use std::ops::Range;
 
-use crate::raft::disk::DiskWrite;
+use crate::disk::DiskWrite;
 
 const LENGTH_FIELD: Range<usize> = 0..4;
 const CHECKSUM_FIELD: Range<usize> = 4..8;

@@ -23,8 +23,8 @@ use openraft::type_config::alias;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
 
-use super::disk::{Disk, DiskWrite, corrupt, unreadable};
-use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
+use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
+use crate::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
 const ENTRY_PREFIX: &[u8] = b"e";
 const VOTE_KEY: &[u8] = b"m/vote";
@@ -386,7 +386,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::raft::disk::Record;
+    use crate::disk::Record;
 
     /// Records the number of changes in each write.
     #[derive(Default)]

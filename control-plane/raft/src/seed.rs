@@ -11,23 +11,23 @@ use kctl_shared::fault::Fault;
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 
-use super::disk::{Disk, SledDisk};
-use super::log;
-use super::machine::StateMachine;
-use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
+use crate::disk::{Disk, SledDisk};
+use crate::log;
+use crate::machine::StateMachine;
+use crate::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
 
 /// Elections start after this term. All members must be seeded with the same term, or their logs
 /// would differ.
 const TERM: u64 = 1;
 
 fn seeding_fault(error: impl std::fmt::Display) -> Fault {
-    super::internal_fault("seeding a store", error)
+    crate::internal_fault("seeding a store", error)
 }
 
 /// Creates the store of member `id` in an empty directory. All `members` are voters.
 ///
 /// # Errors
-/// `CONFIG_INVALID` without members; otherwise those of [`super::Consensus::open`].
+/// `CONFIG_INVALID` without members; otherwise those of [`crate::Consensus::open`].
 pub fn seed(
     data_dir: &Path,
     id: u64,
@@ -55,10 +55,10 @@ pub fn seed(
         last_membership,
     };
 
-    let log_dir = data_dir.join(super::LOG_DIR);
-    let state_dir = data_dir.join(super::STATE_DIR);
+    let log_dir = data_dir.join(crate::LOG_DIR);
+    let state_dir = data_dir.join(crate::STATE_DIR);
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
-    super::claim_store(&*state_disk, &state_dir, id)?;
+    crate::claim_store(&*state_disk, &state_dir, id)?;
     let body = state.encoded().map_err(seeding_fault)?;
     StateMachine::open(&state_dir, state_disk)?
         .save_snapshot(&meta, &body)

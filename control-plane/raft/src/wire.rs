@@ -10,7 +10,7 @@
 use openraft::raft;
 use serde::{Deserialize, Serialize};
 
-use super::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,6 @@
 //! Consensus: an ordered, durable log of commands that every member applies identically.
 //!
-//! Only this file and those in `raft/` name openraft or sled. The rest of the member uses
-//! [`Consensus`].
+//! Only this crate names openraft or sled. The rest of a member uses [`Consensus`].
 //!
 //! - A write is batched (`propose`), stored (`log`, `journal`, `disk`), sent to the other members
 //!   (`network`, `append`, `service`, `wire`) and applied (`machine`).
@@ -12,6 +11,8 @@
 //!
 //! A *member* is one replica of the control plane. The *founders* are those that a new cluster
 //! starts with.
+//!
+//! May use: `kctl-shared`, `kctl-net`, `kctl-core`.
 
 mod append;
 mod batch;
@@ -61,7 +62,7 @@ use types::TypeConfig;
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 pub use leadership::Leadership;
 pub use machine::AgentUpdates;
-pub(crate) use network::PEER_TIMEOUTS;
+pub use network::PEER_TIMEOUTS;
 pub use propose::ProposeError;
 pub use seed::seed;
 pub use service::RaftRpc;

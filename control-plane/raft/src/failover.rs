@@ -14,9 +14,9 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
 use tokio::sync::Notify;
 
-use super::machine::StateMachine;
-use super::network::PEER_TIMEOUTS;
-use super::types::{MemberAddress, TypeConfig, Vote};
+use crate::machine::StateMachine;
+use crate::network::PEER_TIMEOUTS;
+use crate::types::{MemberAddress, TypeConfig, Vote};
 
 /// A process that ends may close its connections before its listener, so one attempt is not enough.
 const TRIES: usize = 10;

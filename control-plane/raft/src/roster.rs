@@ -3,7 +3,7 @@
 //!
 //! Each store has a random id. The *roster* has the first store id that this member learned for
 //! each member, and every message names the stores that its sender expects at both ends.
-//! [`super::introduction`] spreads the roster.
+//! [`crate::introduction`] spreads the roster.
 //!
 //! The roster is not replicated state: the members that start a cluster must be in it before there
 //! is a log, and older builds ignore it.
@@ -19,8 +19,8 @@ use kctl_shared::proto::raft as pb;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::disk::{Disk, DiskWrite, corrupt};
-use super::types::{decode, encode};
+use crate::disk::{Disk, DiskWrite, corrupt};
+use crate::types::{decode, encode};
 
 const KEY: &[u8] = b"roster";
 /// The id of every store that an older build or a restore created.

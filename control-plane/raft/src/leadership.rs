@@ -9,8 +9,8 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState, TokioInstant};
 use tokio::sync::watch;
 
-use super::machine::StateMachine;
-use super::types::TypeConfig;
+use crate::machine::StateMachine;
+use crate::types::TypeConfig;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {

@@ -10,8 +10,8 @@ use kctl_shared::fault::Fault;
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 
-use super::machine::StateMachine;
-use super::types::TypeConfig;
+use crate::machine::StateMachine;
+use crate::types::TypeConfig;
 
 /// Most queued readers. More of them wait until there is room in the queue.
 const QUEUE: usize = 4_096;

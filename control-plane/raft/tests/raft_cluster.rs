@@ -8,7 +8,7 @@
 #[path = "raft_cluster/members.rs"]
 mod members;
 #[allow(dead_code, reason = "shared with the end-to-end tests")]
-#[path = "../../tests/src/wait.rs"]
+#[path = "../../../tests/src/wait.rs"]
 mod wait;
 
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_core::state::Command;
 use kctl_core::state::model::NodeFacts;
 use kctl_net::network::{Tcp, dialer};
+use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use tempfile::TempDir;

@@ -23,12 +23,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 
-use super::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
+use crate::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
+use checkpointer::Checkpointer;
 
 mod checkpointer;
 mod format;
-
-use checkpointer::Checkpointer;
 
 /// Bytes of each half: room for thousands of entries with one small command each. Both are read in
 /// full when a member starts.

@@ -8,7 +8,7 @@ use openraft::{EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::raft::types::{CommandBatch, Commands, MemberAddress, StoredMembership, decode, encode};
+use crate::types::{CommandBatch, Commands, MemberAddress, StoredMembership, decode, encode};
 
 /// One message a line: its name, and its bytes in hexadecimal.
 const RELEASED_MESSAGES: &str = include_str!("../../../../tests/released/raft-messages.txt");

@@ -23,7 +23,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::runtime::{BlockingPoller, TimedOut};
 
-use super::journal::Journal;
+use crate::journal::Journal;
 
 /// Size of sled's page cache. It can be small, because readers use the copy in memory.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;

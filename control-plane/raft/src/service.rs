@@ -1,4 +1,4 @@
-//! The gRPC service that receives the messages of other members; [`super::network`] sends them.
+//! The gRPC service that receives the messages of other members; [`crate::network`] sends them.
 //!
 //! A message reaches Raft only if it passes two checks:
 //!
@@ -23,13 +23,13 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::append::{self, ResponseStream};
-use super::machine::{EpochReader, StateMachine};
-use super::network::MessageKind;
-use super::read::ReadBarrier;
-use super::roster::Roster;
-use super::types::{FORMAT, Snapshot, TypeConfig, check_level, decode, encode};
-use super::wire;
+use crate::append::{self, ResponseStream};
+use crate::machine::{EpochReader, StateMachine};
+use crate::network::MessageKind;
+use crate::read::ReadBarrier;
+use crate::roster::Roster;
+use crate::types::{FORMAT, Snapshot, TypeConfig, check_level, decode, encode};
+use crate::wire;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;

@@ -23,9 +23,9 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
-use super::StateAtIndex;
-use super::disk::{Disk, DiskWrite, corrupt, join_large, put_large, unreadable};
-use super::types::{
+use crate::StateAtIndex;
+use crate::disk::{Disk, DiskWrite, corrupt, join_large, put_large, unreadable};
+use crate::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode,
     encode,
 };

@@ -144,7 +144,7 @@ impl<'de> Visitor<'de> for BatchVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{decode, encode};
+    use crate::types::{decode, encode};
 
     fn commands() -> Commands {
         let command = Command::DismissMember {

@@ -13,10 +13,10 @@ use openraft::raft::AppendEntriesRequest;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use super::network::MessageKind;
-use super::service::{RaftRpc, decode_entries, encode_response};
-use super::types::{TypeConfig, decode, encode};
-use super::wire;
+use crate::network::MessageKind;
+use crate::service::{RaftRpc, decode_entries, encode_response};
+use crate::types::{TypeConfig, decode, encode};
+use crate::wire;
 
 /// The result of one request.
 pub(super) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
@@ -111,7 +111,7 @@ impl IncomingRequests {
 }
 
 impl Drop for IncomingRequests {
-    /// Lets [`super::failover`] check the leader. When a connection breaks, Raft may drop the
+    /// Lets [`crate::failover`] check the leader. When a connection breaks, Raft may drop the
     /// requests without reading to their end, so `next` cannot do this.
     fn drop(&mut self) {
         if self.rejection.get().is_none() {

@@ -9,9 +9,9 @@ use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::Consensus;
-use super::machine::StateMachine;
-use super::types::{CommandBatch, Commands, Outcome, TypeConfig};
+use crate::Consensus;
+use crate::machine::StateMachine;
+use crate::types::{CommandBatch, Commands, Outcome, TypeConfig};
 
 /// Most entries in progress at once: one is written while the next one fills.
 const IN_FLIGHT: usize = 2;

@@ -12,11 +12,11 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use prometheus_client::metrics::counter::Counter;
 
-use super::Consensus;
-use super::machine::StateMachine;
-use super::network::Network;
-use super::read::{ReadBarrier, ReadIndex};
-use super::types::TypeConfig;
+use crate::Consensus;
+use crate::machine::StateMachine;
+use crate::network::Network;
+use crate::read::{ReadBarrier, ReadIndex};
+use crate::types::TypeConfig;
 
 /// Pause after each question to the leader.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Sends Raft's messages to other members. Each is a [`super::wire`] type, encoded into the payload
+//! Sends Raft's messages to other members. Each is a [`crate::wire`] type, encoded into the payload
 //! of a gRPC envelope. The envelope also names the sender's cluster and the stores of both members.
 //!
 //! A *store* is a member's data on disk, which has a random id. The *roster* maps each member to
@@ -27,12 +27,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 
-use super::append::{self, AppendResult};
-use super::machine::StateMachine;
-use super::read::ReadIndex;
-use super::roster::{Roster, StoreIds};
-use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
-use super::wire;
+use crate::append::{self, AppendResult};
+use crate::machine::StateMachine;
+use crate::read::ReadIndex;
+use crate::roster::{Roster, StoreIds};
+use crate::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
+use crate::wire;
 
 /// Bytes in each message of a snapshot.
 const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
@@ -40,7 +40,7 @@ const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced
 /// within two seconds.
-pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts {
+pub const PEER_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     keepalive: Duration::from_secs(1),
 };
@@ -110,7 +110,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// How Raft's `AppendEntries` requests travel.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AppendTransport {
-    /// For log entries, see [`super::append`].
+    /// For log entries, see [`crate::append`].
     Stream,
     /// For heartbeats, which every linearizable read waits for. A stream for each would take more
     /// messages, and its end would make the follower check whether the leader still runs.

@@ -1,4 +1,4 @@
-//! Changes the consensus configuration, one change at a time. [`crate::membership`] decides which
+//! Changes the consensus configuration, one change at a time. The caller decides which
 //! change is due.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::ChangeMembers;
 
-use super::{Consensus, MemberAddress};
+use crate::{Consensus, MemberAddress};
 
 /// Time limit for a change. If one takes longer, the next check finds it done or not.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,6 +12,9 @@
 //! A *member* is one replica of the control plane. The *founders* are those that a new cluster
 //! starts with.
 //!
+//! A public method that awaits openraft returns a boxed future. The body of an `async fn` is
+//! compiled in each crate that awaits it, and with it all the generic code that it calls.
+//!
 //! May use: `kctl-shared`, `kctl-net`, `kctl-core`.
 
 mod append;
@@ -39,6 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kctl_core::state::ClusterState;
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
@@ -185,7 +189,15 @@ impl Consensus {
     /// # Errors
     /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`,
     /// `FEATURE_LEVEL`.
-    pub async fn open(
+    pub fn open(
+        config: ConsensusConfig,
+        disks: &dyn Disks,
+        dialer: Dialer,
+    ) -> BoxFuture<'_, Result<(Self, RaftServiceServer<RaftRpc>), Fault>> {
+        Box::pin(Self::start(config, disks, dialer))
+    }
+
+    async fn start(
         config: ConsensusConfig,
         disks: &dyn Disks,
         dialer: Dialer,
@@ -398,29 +410,33 @@ impl Consensus {
     ///
     /// # Errors
     /// `INTERNAL` if the member is shutting down.
-    pub async fn write_snapshot(&self) -> Result<(), Fault> {
-        let applied = self.applied_index();
-        self.raft
-            .trigger()
-            .snapshot()
-            .await
-            .map_err(|error| internal_fault("cannot write a snapshot", error))?;
-        self.raft
-            .wait(None)
-            .metrics(
-                |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied),
-                "a snapshot",
-            )
-            .await
-            .map_err(|error| internal_fault("cannot write a snapshot", error))?;
-        Ok(())
+    pub fn write_snapshot(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let applied = self.applied_index();
+            self.raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(|error| internal_fault("cannot write a snapshot", error))?;
+            self.raft
+                .wait(None)
+                .metrics(
+                    |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied),
+                    "a snapshot",
+                )
+                .await
+                .map_err(|error| internal_fault("cannot write a snapshot", error))?;
+            Ok(())
+        })
     }
 
-    pub async fn shutdown(&self) {
-        self.shutdown.cancel();
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not shut down cleanly");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.shutdown.cancel();
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::warn!(%error, "raft did not shut down cleanly");
+            }
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::ChangeMembers;
@@ -48,30 +49,37 @@ impl Consensus {
         self.change(change).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, MemberAddress>) -> Result<(), Fault> {
-        // With `retain`, openraft would keep a removed voter as a learner.
-        let retain = !matches!(
-            change,
-            ChangeMembers::RemoveVoters(_) | ChangeMembers::RemoveNodes(_)
-        );
-        let failed =
-            |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
-        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain))
-            .await
-        {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(e)) => Err(failed(e.to_string())),
-            Err(_) => Err(failed("no quorum confirmed the change in time".into())),
-        }
+    fn change(
+        &self,
+        change: ChangeMembers<u64, MemberAddress>,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            // With `retain`, openraft would keep a removed voter as a learner.
+            let retain = !matches!(
+                change,
+                ChangeMembers::RemoveVoters(_) | ChangeMembers::RemoveNodes(_)
+            );
+            let failed =
+                |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
+            match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain))
+                .await
+            {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(e)) => Err(failed(e.to_string())),
+                Err(_) => Err(failed("no quorum confirmed the change in time".into())),
+            }
+        })
     }
 
     /// Asks the voters to make `to` the leader. [`Self::watch_leadership`] shows whether they did.
     ///
     /// # Errors
     /// `INTERNAL` if consensus has ended on this member.
-    pub async fn transfer_leadership(&self, to: u64) -> Result<(), Fault> {
-        let sent = self.raft.trigger().transfer_leader(to).await;
-        sent.map_err(|e| Fault::new(Code::INTERNAL, format!("consensus has ended: {e}")))
+    pub fn transfer_leadership(&self, to: u64) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let sent = self.raft.trigger().transfer_leader(to).await;
+            sent.map_err(|e| Fault::new(Code::INTERNAL, format!("consensus has ended: {e}")))
+        })
     }
 
     /// Whether this member is still waiting to join a cluster.

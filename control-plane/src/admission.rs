@@ -24,13 +24,13 @@ mod undo;
 use kctl_core::state::installed::InstalledRelease;
 use kctl_core::state::model::{ClusterState, Target};
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
 
 pub(crate) use install::install;
 pub(crate) use pin::pin;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use kctl_core::rollout::WaitingReport;
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::members::MemberAddress;
-use kctl_core::views::ViewSources;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
 use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
@@ -16,6 +15,7 @@ use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -3,14 +3,14 @@
 //! - [`state`]: the replicated state and the one function that changes it
 //! - [`desired`]: the spec of each node, derived from the state
 //! - [`rollout`]: what the leader proposes next
-//! - [`views`]: what people and programs see of all this
 //! - [`record`]: the encoding of data that members store and send
 //!
 //! Clocks, disks and connections are in `kctl-control-plane`.
+//!
+//! May use: `kctl-shared`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod desired;
 pub mod record;
 pub mod rollout;
 pub mod state;
-pub mod views;

@@ -29,7 +29,7 @@ pub mod failed_starts;
 pub mod fleet;
 mod gate;
 pub mod lease;
-pub(crate) mod limits;
+pub mod limits;
 pub mod migrations;
 mod next_start;
 mod node_lookup;

@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use kctl_core::state::configs::is_suspended;
 use kctl_core::state::model::{Node, Plugin};
 use kctl_core::state::rejections::unknown_group;
-use kctl_core::views::ViewSources;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{KongState, Stage};
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";

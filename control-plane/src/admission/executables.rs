@@ -2,13 +2,13 @@
 
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::Operation;
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{Architecture, KongRole};
+use kctl_views::ViewSources;
 
 /// The architectures of the release's executables; none for a release in Lua.
 pub(super) fn architectures_of(

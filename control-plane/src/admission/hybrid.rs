@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 
 use kctl_core::rollout::fleet::Liveness;
 use kctl_core::state::operation::Operation;
-use kctl_core::views::ViewSources;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::spec::KongRole;
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
 
 /// Where a group's plugin configurations can be read and deleted.
 #[derive(Debug, PartialEq, Eq)]

@@ -11,7 +11,6 @@ use kctl_core::state::installed::InstalledRelease;
 use kctl_core::state::model::{ClusterState, Plugin, Target};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -21,6 +20,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Architecture;
 use kctl_shared::version;
+use kctl_views::ViewSources;
 
 use super::{
     Decision, OperationRequest, executables, operation_request, order, ownership, purpose,

@@ -2,9 +2,9 @@
 
 use kctl_core::rollout::fleet::Liveness;
 use kctl_core::rollout::traffic;
-use kctl_core::views::ViewSources;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::KongState;
+use kctl_views::ViewSources;
 
 /// Nodes that can show whether a release works come first: those with traffic, then those with a
 /// Kong that runs.

@@ -5,12 +5,12 @@
 
 use kctl_core::state::model::Release;
 use kctl_core::state::operation::Operation;
-use kctl_core::views::ViewSources;
 use kctl_package::{KnownKong, ensure_no_shadows};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
 
 /// Rejects an install if a target node has another plugin of the same name.
 ///

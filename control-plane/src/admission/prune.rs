@@ -6,11 +6,11 @@ use kctl_core::state::model::Release;
 use kctl_core::state::operation::Verdict;
 use kctl_core::state::pruning::{self, Need};
 use kctl_core::state::{ClusterState, Command};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
 
 use super::request;
 

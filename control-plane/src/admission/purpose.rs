@@ -15,13 +15,13 @@ use std::cmp::Ordering;
 use kctl_core::rollout::{runbook, traffic};
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
-use kctl_core::views::ViewSources;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Purpose;
 use kctl_shared::version;
+use kctl_views::ViewSources;
 
 /// Sets the purpose of an install. The explicit choices in `requested` are never overridden.
 pub(super) fn assign(

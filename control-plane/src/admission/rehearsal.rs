@@ -5,10 +5,10 @@
 use kctl_core::rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_core::rollout::runbook;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_views::ViewSources;
 
 use super::Decision;
 

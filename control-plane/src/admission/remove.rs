@@ -3,10 +3,10 @@
 use kctl_core::rollout::runbook;
 use kctl_core::state::operation::OperationKind;
 use kctl_core::state::rejections::not_installed;
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
 
 use super::{Decision, operation_request, policy, recognize_retry, request};
 

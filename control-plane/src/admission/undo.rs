@@ -10,7 +10,6 @@
 use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -18,6 +17,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
 
 use super::install::install_revision;
 use super::{Decision, hybrid, purpose, recognize_retry, request};

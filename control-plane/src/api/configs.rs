@@ -18,13 +18,13 @@ use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::rejections::unknown_group;
-use kctl_core::views::ViewSources;
 use kctl_kong_config::Scope;
 use kctl_kong_config::exchange::{self, Listing};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::config_service_server::ConfigService;
+use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
@@ -159,7 +159,7 @@ fn history_view(
     let mut revisions: Vec<_> = configs.revisions.iter().map(revision_view).collect();
     if let Some(newest) = revisions.last_mut() {
         let reason = explain_wait(state, fleet, now, group, configs);
-        newest.waiting = reason.as_ref().map(kctl_core::views::waiting_on);
+        newest.waiting = reason.as_ref().map(kctl_views::waiting_on);
         newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
 

@@ -7,12 +7,12 @@
 use kctl_core::rollout::runbook;
 use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey};
 use kctl_core::state::{ClusterState, Command, batch};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
 use tonic::{Response, Status};
 
 use super::batch::derive_request_id;

@@ -10,7 +10,6 @@ use kctl_core::state::access::Role;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, unknown_node};
 use kctl_core::state::rejections::unknown_group;
 use kctl_core::state::window::Window;
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
@@ -18,6 +17,7 @@ use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::group_service_server::GroupService;
 use kctl_shared::proto::{agent as pb, v1};
 use kctl_shared::signature;
+use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};

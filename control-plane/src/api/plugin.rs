@@ -7,13 +7,13 @@ use kctl_core::state::command::{Command, Event};
 use kctl_core::state::ensure_signed;
 use kctl_core::state::operation::Operation;
 use kctl_core::state::rejections::not_installed;
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::plugin_service_server::PluginService;
 use kctl_shared::spec::Runtime;
+use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_core::state::operation::Operation;
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
@@ -14,6 +13,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
 use kctl_shared::proto::{agent as pb, v1};
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 use tokio::sync::oneshot;
 
 use super::Api;

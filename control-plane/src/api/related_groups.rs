@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use kctl_core::state::model::{ClusterState, Node};
 use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_core::views::ViewSources;
 use kctl_shared::attention::join_names;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
 
 use super::Api;
 use crate::admission::hybrid::{ConfigOwner, peer_groups_with_role};

@@ -357,7 +357,7 @@ impl Fleet {
     }
 
     /// Whether the node's agent is live and reports a running Kong.
-    pub(crate) fn is_kong_running(&self, node: &NodeId, now: Timestamp) -> bool {
+    pub fn is_kong_running(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
             && self
                 .status(node)

@@ -135,7 +135,7 @@ fn plan_forgetting_node(
 
 /// Finds work that the agent must finish before it leaves: a pending rollback, a repair of
 /// kong.conf or of files, or the return to the load balancer.
-pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
+pub fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
     const UNFINISHED_WORK: [Code; 4] = [
         Code::PUT_BACK_DUE,
         Code::DRIFT_CONF,

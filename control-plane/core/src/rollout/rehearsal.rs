@@ -227,11 +227,11 @@ pub(super) fn plan_abort_of_held_dry_run(
 }
 
 /// Continues "not rehearsed, because", for an operation that [`began_below_level`].
-pub(crate) const OLDER_MEMBER: &str = "a member ran an older kctl";
+pub const OLDER_MEMBER: &str = "a member ran an older kctl";
 
 /// Whether the upgrade has no rehearsal only because it began below feature level 5. It could not
 /// even store that.
-pub(crate) fn began_below_level(operation: &Operation) -> bool {
+pub fn began_below_level(operation: &Operation) -> bool {
     operation.rehearsal.is_none()
         && operation
             .previous

@@ -22,9 +22,9 @@
 
 mod judged_node;
 pub mod later;
-pub(crate) mod lua_errors;
-pub(crate) mod node_traffic;
-pub(crate) mod release;
+pub mod lua_errors;
+pub mod node_traffic;
+pub mod release;
 pub(super) mod removal;
 mod reverts;
 pub(super) mod revision;

@@ -19,7 +19,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Purpose;
 
 pub(super) use abort::{RollbackCause, roll_back};
-pub(crate) use excuse::suggest_excuse;
+pub use excuse::suggest_excuse;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};

@@ -128,7 +128,7 @@ pub(crate) fn scan_task(
 /// The leftover plugin that `report` is about, and how many configurations of it the scan found.
 /// Returns `None` if it found none, if the report is outdated, or if the group has the plugin
 /// again.
-pub(crate) fn count_references<'a>(
+pub fn count_references<'a>(
     group: &'a Group,
     report: &EntityReport,
 ) -> Option<(&'a PluginName, usize)> {

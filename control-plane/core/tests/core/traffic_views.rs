@@ -4,11 +4,11 @@
 use kctl_core::rollout::WaitingReport;
 use kctl_core::rollout::route_watches::operation_key;
 use kctl_core::state::operation::{Phase, TrafficCheck};
-use kctl_core::views::ViewSources;
 use kctl_shared::route_table::RouteTable;
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::timeline::{Counts, Slice};
 use kctl_shared::traffic::TrafficReport;
+use kctl_views::ViewSources;
 
 use crate::world::{World, node};
 

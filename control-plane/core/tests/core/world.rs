@@ -32,18 +32,19 @@ use kctl_core::state::history::Revision;
 use kctl_core::state::model::{Node, NodeFacts};
 use kctl_core::state::operation::{Operation, Phase, Policy, StepKind, StepPhase};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants};
-use kctl_core::views::ViewSources;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-pub use agent::Route;
 use agent::{Agent, Vault};
+
+pub use agent::Route;
 pub use faults::{AdminApi, Fault};
 pub use requests::module_conflict;
 

@@ -67,7 +67,7 @@ pub fn find_harm(
 
 /// Finds when the group's latest rollback or undo of configurations took effect on a node whose
 /// workers need `config_delay_ms` to get a configuration.
-pub(crate) fn find_last_revert(
+pub fn find_last_revert(
     state: &ClusterState,
     group: &GroupName,
     config_delay_ms: u64,

@@ -11,7 +11,7 @@ use crate::rollout::PlanningRound;
 use crate::state::model::ClusterState;
 use crate::state::operation::OperationKind;
 
-pub(crate) fn code_of(error: &LuaError) -> Code {
+pub fn code_of(error: &LuaError) -> Code {
     if error.is_exit {
         Code::PLUGIN_SERVER_DOWN
     } else {
@@ -20,7 +20,7 @@ pub(crate) fn code_of(error: &LuaError) -> Code {
 }
 
 /// The node's errors whose plugin is known.
-pub(crate) fn plugin_errors(status: &NodeStatus) -> impl Iterator<Item = &LuaError> {
+pub fn plugin_errors(status: &NodeStatus) -> impl Iterator<Item = &LuaError> {
     status
         .traffic
         .iter()

@@ -43,7 +43,7 @@ const AFTERMATH_MS: u64 = 15_000;
 
 /// The latest measurements of one node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NodeTraffic<'a> {
+pub struct NodeTraffic<'a> {
     pub node: &'a NodeId,
     /// Its times are on the node's clock.
     pub report: &'a TrafficReport,

@@ -28,7 +28,7 @@ use crate::state::model::ClusterState;
 use crate::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 
 /// The traffic of the operation's group, divided by whether the nodes have the release.
-pub(crate) struct ReleaseTraffic<'a> {
+pub struct ReleaseTraffic<'a> {
     state: &'a ClusterState,
     operation: &'a Operation,
     pub changed: BTreeMap<&'a NodeId, ChangedNode<'a>>,
@@ -37,7 +37,7 @@ pub(crate) struct ReleaseTraffic<'a> {
 
 /// A node that has loaded the release.
 #[derive(Clone, Copy)]
-pub(crate) struct ChangedNode<'a> {
+pub struct ChangedNode<'a> {
     pub traffic: NodeTraffic<'a>,
     pub loaded_at: Timestamp,
 }

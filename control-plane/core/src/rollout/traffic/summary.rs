@@ -52,7 +52,7 @@ pub fn latest(operation: &Operation) -> &str {
 }
 
 /// The sentence of a step that has passed its barrier, if it has one.
-pub(crate) fn of_step(step: &Step) -> Option<&str> {
+pub fn of_step(step: &Step) -> Option<&str> {
     step.checked
         .as_deref()
         .or_else(|| older_releases::parse_checked(&step.summary))

@@ -17,7 +17,7 @@ use crate::state::operation::{Excuse, Operation, Verdict};
 use crate::state::progress::operation_mut;
 
 /// The command line with which a person lets the operation go on without `node`.
-pub(crate) fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
+pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
     SuggestedCommand::new("operation excuse")
         .arg(operation)
         .node(node)

@@ -557,7 +557,7 @@ impl ClusterState {
     }
 
     /// Like [`Self::running_operation`], but without a dry run.
-    pub(crate) fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
+    pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)
     }

@@ -4,6 +4,13 @@
 //! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for
 //! harm, the view suggests a command that undoes kctl's last change before it.
 
+use kctl_core::rollout::traffic::later;
+use kctl_core::rollout::traffic::lua_errors::{code_of, plugin_errors};
+use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
+use kctl_core::state::configs::ConfigRevision;
+use kctl_core::state::history::Revision;
+use kctl_core::state::model::{Group, Target};
+use kctl_core::state::operation::{OperationKind, Phase};
 use kctl_shared::attention::UNDO_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -14,14 +21,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
-use super::ViewSources;
-use crate::rollout::traffic::later;
-use crate::rollout::traffic::lua_errors::{code_of, plugin_errors};
-use crate::rollout::traffic::node_traffic::NodeTraffic;
-use crate::state::configs::ConfigRevision;
-use crate::state::history::Revision;
-use crate::state::model::{Group, Target};
-use crate::state::operation::{OperationKind, Phase};
+use crate::ViewSources;
 
 /// Milliseconds by which the time of an error may be off: agents sample their logs, and clocks
 /// differ.

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::desired::node_spec;
+use kctl_core::rollout::clones;
+use kctl_core::rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
@@ -9,10 +12,7 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, StepWord};
 
-use super::{ViewSources, blind_spots, maintenance};
-use crate::desired::node_spec;
-use crate::rollout::clones;
-use crate::rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
+use crate::{ViewSources, blind_spots, maintenance};
 
 impl ViewSources<'_> {
     /// Registered nodes, and nodes whose agents are being rejected.

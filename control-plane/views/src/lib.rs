@@ -3,6 +3,9 @@
 //!
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
 //! directly. All builders are methods of [`ViewSources`], in one file for each topic.
+//!
+//! May use: `kctl-shared`, `kctl-core`.
+#![deny(clippy::disallowed_methods)]
 
 mod audit;
 mod blind_spots;
@@ -21,14 +24,13 @@ mod releases;
 mod traffic;
 mod warnings;
 
+use kctl_core::rollout::fleet::Fleet;
+use kctl_core::rollout::{WaitingOn, WaitingReport};
+use kctl_core::state::model::ClusterState;
 use kctl_shared::attention;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
-
-use crate::rollout::fleet::Fleet;
-use crate::rollout::{WaitingOn, WaitingReport};
-use crate::state::model::ClusterState;
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]

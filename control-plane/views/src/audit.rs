@@ -2,7 +2,7 @@
 
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 
-use super::ViewSources;
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     /// Records that match the request, oldest first.

@@ -4,7 +4,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 
-use super::ViewSources;
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     /// Lists the failed starts, except those with a release that the group no longer has: the next
@@ -26,7 +26,7 @@ impl ViewSources<'_> {
                 kong_version: start.kong_version.clone(),
                 plugin: start.plugin.clone(),
                 version: version.to_owned(),
-                error: Some(super::error(&start.failure)),
+                error: Some(crate::error(&start.failure)),
             })
         });
         views.collect()

@@ -1,12 +1,12 @@
 //! The view of a plugin's history in a group: one revision for each successful operation.
 
+use kctl_core::state::ClusterState;
+use kctl_core::state::history::Revision;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
-use super::ViewSources;
-use crate::state::ClusterState;
-use crate::state::history::Revision;
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     /// Revisions of the plugin, oldest first.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::model::Release;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::signature;
 
-use super::ViewSources;
-use crate::state::model::Release;
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     /// Releases of the plugin, oldest first.

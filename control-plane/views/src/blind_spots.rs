@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
+use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck};
 use kctl_shared::attention::join_names;
 use kctl_shared::blind_spots::{self, Unseen};
 use kctl_shared::name::{GroupName, NodeId};
@@ -10,9 +12,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::traffic::TrafficReport;
 
-use super::ViewSources;
-use crate::rollout::traffic::node_traffic::NodeTraffic;
-use crate::state::operation::{Operation, OperationKind, TrafficCheck};
+use crate::ViewSources;
 
 /// The change's nodes with the gravest blind spot. `kctl doctor` lists all.
 #[derive(Default)]

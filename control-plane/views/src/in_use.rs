@@ -8,7 +8,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{Failure, KongState, NodeStatus, Stage};
 
-use super::ViewSources;
+use crate::ViewSources;
 
 /// Names of the plugins in use, by database.
 pub type PluginsInUse<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;

@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::rollout::clones;
+use kctl_core::rollout::fleet::Liveness;
+use kctl_core::state::intervene::suggest_excuse;
+use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{KongRole, KongState, Runtime};
 
-use super::ViewSources;
-use crate::rollout::clones;
-use crate::rollout::fleet::Liveness;
-use crate::state::intervene::suggest_excuse;
-use crate::state::operation::{Operation, OperationKind};
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     /// Collects all warnings about the operation.

@@ -4,6 +4,10 @@
 //! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
 //! kctl from changing it. A node is *leaving* while it is being decommissioned.
 
+use kctl_core::rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
+use kctl_core::rollout::{configs, limits};
+use kctl_core::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
+use kctl_core::state::{leftovers, window};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -12,11 +16,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
-use super::ViewSources;
-use crate::rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
-use crate::rollout::{configs, limits};
-use crate::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
-use crate::state::{leftovers, window};
+use crate::ViewSources;
 
 fn hold_view(hold: &Hold) -> v1::HoldView {
     v1::HoldView {
@@ -238,7 +238,7 @@ impl ViewSources<'_> {
                 name,
                 &group.configs,
             )
-            .map(|waiting| super::waiting_on(&waiting)),
+            .map(|waiting| crate::waiting_on(&waiting)),
             secret_fields: group
                 .configs
                 .secrets

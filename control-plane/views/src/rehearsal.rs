@@ -1,11 +1,11 @@
 //! The view of an operation's rehearsal.
 
+use kctl_core::rollout::rehearsal::{OLDER_MEMBER, began_below_level};
+use kctl_core::state::operation::{Operation, Rehearsal};
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::{Difference, Gap};
 
-use super::ViewSources;
-use crate::rollout::rehearsal::{OLDER_MEMBER, began_below_level};
-use crate::state::operation::{Operation, Rehearsal};
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     pub(super) fn rehearsal(&self, operation: &Operation) -> Option<v1::RehearsalView> {

@@ -11,7 +11,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{KongFacts, LostPlane};
 
-use super::ViewSources;
+use crate::ViewSources;
 
 /// A lost data plane, and the node of the Kong control plane that reported it.
 struct LossReport<'a> {

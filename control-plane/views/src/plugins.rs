@@ -1,13 +1,13 @@
 //! The view of a plugin in a group: its release, and how many of its nodes run it.
 
+use kctl_core::state::model::{Plugin, RockOrigin, Target};
+use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Stage;
 
-use super::ViewSources;
-use crate::state::model::{Plugin, RockOrigin, Target};
-use crate::state::operation::{Operation, OperationKind};
+use crate::ViewSources;
 
 impl ViewSources<'_> {
     pub fn plugins(&self) -> Vec<v1::PluginView> {

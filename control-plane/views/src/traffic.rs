@@ -6,17 +6,17 @@
 
 mod routes;
 
+use kctl_core::rollout::route_watches::operation_key;
+use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
+use kctl_core::rollout::traffic::release::ReleaseTraffic;
+use kctl_core::rollout::traffic::verdict;
+use kctl_core::state::operation::{Operation, OperationKind, Phase};
 use kctl_shared::proto::v1;
 use kctl_shared::routes::{RouteCounts, Series};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History};
 
-use super::ViewSources;
-use crate::rollout::route_watches::operation_key;
-use crate::rollout::traffic::node_traffic::NodeTraffic;
-use crate::rollout::traffic::release::ReleaseTraffic;
-use crate::rollout::traffic::verdict;
-use crate::state::operation::{Operation, OperationKind, Phase};
+use crate::ViewSources;
 
 /// How many steps a chart has.
 const CHART_STEPS: u64 = 10;

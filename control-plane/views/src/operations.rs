@@ -3,16 +3,16 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use kctl_core::rollout::fleet::Liveness;
+use kctl_core::rollout::traffic::summary;
+use kctl_core::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 use kctl_shared::name::NodeId;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{PluginStatus, StepWord};
 use kctl_shared::time::Timestamp;
 
-use super::{ViewSources, error, interventions, waiting_on};
-use crate::rollout::fleet::Liveness;
-use crate::rollout::traffic::summary;
-use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+use crate::{ViewSources, error, interventions, waiting_on};
 
 impl ViewSources<'_> {
     /// All operations, running or ended, newest first.

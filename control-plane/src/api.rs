@@ -1,4 +1,4 @@
-//! gRPC services. Each translates a request, asks [`crate::admission`] or the core for a decision,
+//! gRPC services. Each translates a request, asks [`kctl_admission`] or the core for a decision,
 //! and translates the answer.
 //!
 //! They fail with a [`Fault`]. [`crate::access::AuthorizedService`] adds the leader's URL to
@@ -34,6 +34,7 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_admission::request;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::maintenance::unknown_node;
 use kctl_core::state::members::MemberAddress;
@@ -51,7 +52,6 @@ use tonic::Request;
 
 use crate::access::identity::MemberIdentity;
 use crate::access::{caller, ensure_command_allowed, ensure_group_allowed};
-use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::inventory::{AgentRequest, Inventory};
 use crate::membership::levels::Levels;

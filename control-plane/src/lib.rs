@@ -16,7 +16,6 @@
 //! everything, [`ports`] are its access to network and disks, [`entry`] is the command line.
 
 pub mod access;
-mod admission;
 pub mod api;
 pub mod artifacts;
 pub mod backup;

@@ -1,8 +1,9 @@
 //! Batches: requests for several plugins, whose operations start together or not at all.
 //!
-//! A *part* is the request for one plugin. [`admission`] validates it like a single request, and
+//! A *part* is the request for one plugin. Admission validates it like a single request, and
 //! decides whether it needs an operation. One command then starts the operations of all parts.
 
+use kctl_admission::Decision;
 use kctl_core::state::Command;
 use kctl_core::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 use kctl_shared::codes::Code;
@@ -13,7 +14,6 @@ use sha2::{Digest as _, Sha256};
 
 use super::plugin::{planned_response, started_response};
 use super::{Api, request};
-use crate::admission::{self, Decision};
 
 /// The result of one part, from which its response is built.
 struct AdmittedPart {
@@ -90,11 +90,11 @@ impl Api {
             decide_parts(
                 &parts,
                 |part| &part.plugin,
-                |part| admission::install(sources, part),
+                |part| kctl_admission::install(sources, part),
             )
         })?;
         self.publisher
-            .view(|sources| admission::gather_dry_runs(sources, &mut decisions));
+            .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
         self.start_batch(batch, decisions, only_plans).await
     }
@@ -118,7 +118,7 @@ impl Api {
             decide_parts(
                 &parts,
                 |part| &part.plugin,
-                |part| admission::remove(sources, part),
+                |part| kctl_admission::remove(sources, part),
             )
         })?;
         let mut previews = Vec::new();

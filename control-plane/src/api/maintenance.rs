@@ -242,7 +242,7 @@ impl GroupService for Api {
         // configuration through `POST /config` has no such file.
         if request.own_config == Some(true) {
             self.publisher
-                .view(|sources| crate::admission::configs::ensure_not_posted(sources, &group))?;
+                .view(|sources| kctl_admission::configs::ensure_not_posted(sources, &group))?;
         }
 
         let commands = changes

@@ -1,8 +1,9 @@
 //! The gRPC service for plugins: install, remove, undo, pin, and reads.
 //!
-//! For a change, [`crate::admission`] decides and this service starts the operation. The response
+//! For a change, [`kctl_admission`] decides and this service starts the operation. The response
 //! does not wait for the rollout.
 
+use kctl_admission::{Decision, hybrid};
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::ensure_signed;
 use kctl_core::state::operation::Operation;
@@ -17,7 +18,6 @@ use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::admission::{self, Decision, hybrid};
 
 impl Api {
     async fn execute_decision(
@@ -128,7 +128,7 @@ impl PluginService for Api {
         let request = self.accept_as_leader(request).await?;
         let decision = self
             .publisher
-            .view(|sources| admission::install(sources, &request))?;
+            .view(|sources| kctl_admission::install(sources, &request))?;
 
         // The response takes its warnings from the stored release, which a dry run may lack. So
         // compute the warning for a plugin in Go here. Only such a plugin has architectures.
@@ -225,7 +225,7 @@ impl PluginService for Api {
         let request = self.accept_as_leader(request).await?;
         let command = self
             .publisher
-            .view(|sources| admission::pin(sources.state, &request))?;
+            .view(|sources| kctl_admission::pin(sources.state, &request))?;
         let view = self
             .propose_or_dry_run(vec![command], request.dry_run, |sources| {
                 plugin_view(sources, &request.group, &request.name)
@@ -241,7 +241,7 @@ impl PluginService for Api {
         let request = self.accept_as_leader(request).await?;
         let decision = self
             .publisher
-            .view(|sources| admission::remove(sources, &request))?;
+            .view(|sources| kctl_admission::remove(sources, &request))?;
         let preview = self.check_removal(&decision, request.dry_run).await?;
         Ok(Response::new(v1::OperationAccepted {
             preview,
@@ -256,7 +256,7 @@ impl PluginService for Api {
         let request = self.accept_as_leader(request).await?;
         let operation =
             self.publisher
-                .view(|sources| match admission::remove(sources, &request)? {
+                .view(|sources| match kctl_admission::remove(sources, &request)? {
                     Decision::Start(operation) => Ok(*operation),
                     Decision::Known(id) => sources.state.operation(&id).cloned(),
                     Decision::Satisfied => {

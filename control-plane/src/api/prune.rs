@@ -3,12 +3,12 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use kctl_admission::prune::{self, Pruning};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 
 use super::Api;
-use crate::admission::prune::{self, Pruning};
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kctl_admission::hybrid::ConfigOwner;
 use kctl_core::state::operation::Operation;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -17,7 +18,6 @@ use kctl_views::ViewSources;
 use tokio::sync::oneshot;
 
 use super::Api;
-use crate::admission::hybrid::ConfigOwner;
 use crate::inventory::AgentRequest;
 
 /// An agent answers within four seconds, with an error if its Kong has not responded by then.

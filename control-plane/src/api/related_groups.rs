@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_admission::hybrid::{ConfigOwner, peer_groups_with_role};
 use kctl_core::state::model::{ClusterState, Node};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::attention::join_names;
@@ -15,7 +16,6 @@ use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
 use super::Api;
-use crate::admission::hybrid::{ConfigOwner, peer_groups_with_role};
 
 impl Api {
     /// What the user still has to do before the plugin can be used; empty if nothing.

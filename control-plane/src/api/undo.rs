@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use kctl_admission::{Decision, Obstacle, request};
 use kctl_core::state::Command;
 use kctl_core::state::operation::{Intervention, RequestKey};
 use kctl_shared::codes::Code;
@@ -16,7 +17,6 @@ use kctl_shared::proto::v1;
 use super::Api;
 use super::batch::derive_request_id;
 use super::intervention::InterventionRequest;
-use crate::admission::{self, Decision, Obstacle, request};
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ impl Api {
         };
         let obstacle = self
             .publisher
-            .view(|sources| admission::obstacle_to_undo(sources, request))?;
+            .view(|sources| kctl_admission::obstacle_to_undo(sources, request))?;
         match obstacle {
             None => {}
             // The operation causes the harm, so its abort is the whole undo. The abort has the
@@ -54,7 +54,7 @@ impl Api {
         }
 
         self.publisher
-            .view(|sources| admission::undo(sources, request))
+            .view(|sources| kctl_admission::undo(sources, request))
     }
 
     /// Aborts the operation. It is no error if it is rolling back already.

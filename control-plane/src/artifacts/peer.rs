@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use kctl_admission::request;
 use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
@@ -26,7 +27,6 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Artifacts, CountMissing};
-use crate::admission::request;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -22,7 +22,6 @@ use kctl_shared::time::Timestamp;
 
 use super::compare::ComparedRequest;
 use super::views::summarize;
-use crate::admission;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
 
@@ -85,7 +84,7 @@ impl Api {
 
         if !update.dry_run {
             self.publisher
-                .view(|sources| admission::configs::ensure_writable(sources, &update.group))?;
+                .view(|sources| kctl_admission::configs::ensure_writable(sources, &update.group))?;
         }
 
         let compared = self
@@ -129,7 +128,7 @@ impl Api {
                 .iter()
                 .map(|change| change.plugin.as_str());
             self.publisher.view(|sources| {
-                admission::configs::ensure_not_busy(sources, &update.group, changed)
+                kctl_admission::configs::ensure_not_busy(sources, &update.group, changed)
             })?;
         }
 

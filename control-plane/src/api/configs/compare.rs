@@ -25,7 +25,6 @@ use sha2::{Digest as _, Sha256};
 
 use super::views::{change_view, problem_view};
 use crate::access::ensure_role;
-use crate::admission;
 use crate::api::Api;
 
 /// The result of comparing a request with Kong.
@@ -125,8 +124,8 @@ impl Api {
             .filter(|plugin| !assumptions.schemas.contains_key(plugin))
             .collect();
         let (is_read_only, in_files) = self.publisher.view(|sources| {
-            admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
-            let is_read_only = admission::configs::ensure_writable(sources, &group).is_err();
+            kctl_admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
+            let is_read_only = kctl_admission::configs::ensure_writable(sources, &group).is_err();
             Ok::<_, Fault>((is_read_only, sources.state.has_configs_in_files(&group)))
         })?;
 

@@ -12,7 +12,6 @@ use kctl_shared::proto::v1;
 use serde_json::Value;
 
 use super::{non_empty, parse_allowed_group, parse_change};
-use crate::admission;
 use crate::api::{Api, request};
 
 impl Api {
@@ -65,7 +64,7 @@ impl Api {
                 .map(|config| inherited_view(config, &requested_ids))
                 .collect(),
             read_only: self.publisher.view(|sources| {
-                admission::configs::ensure_writable(sources, &compared.group).is_err()
+                kctl_admission::configs::ensure_writable(sources, &compared.group).is_err()
             }),
         })
     }

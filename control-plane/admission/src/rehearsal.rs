@@ -10,7 +10,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_views::ViewSources;
 
-use super::Decision;
+use crate::Decision;
 
 /// The state in which the operation's rehearsal starts; `None` if no user would expect one.
 pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
@@ -108,7 +108,7 @@ pub(super) fn reduce_to_rehearsal(
 }
 
 /// Moves the dry runs of a batch to one node, if any node can rehearse them all.
-pub(crate) fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
+pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
     let dry_runs: Vec<_> = decisions
         .iter_mut()
         .filter_map(|decision| match decision {

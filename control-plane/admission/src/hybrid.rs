@@ -20,7 +20,7 @@ use kctl_views::ViewSources;
 
 /// Where a group's plugin configurations can be read and deleted.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ConfigOwner {
+pub enum ConfigOwner {
     /// On an Admin API of the group.
     Group,
     /// The group has data planes, and their control planes are in these groups.
@@ -33,7 +33,7 @@ pub(crate) enum ConfigOwner {
 }
 
 impl ConfigOwner {
-    pub(crate) fn of(sources: &ViewSources<'_>, group: &GroupName) -> Self {
+    pub fn of(sources: &ViewSources<'_>, group: &GroupName) -> Self {
         if sources
             .state
             .nodes_of(group)
@@ -62,7 +62,7 @@ impl ConfigOwner {
 }
 
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
-pub(crate) fn peer_groups_with_role(
+pub fn peer_groups_with_role(
     sources: &ViewSources<'_>,
     group: &GroupName,
     role: &KongRole,
@@ -116,10 +116,7 @@ pub(super) fn removal_hint(
 ///
 /// # Errors
 /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`, `DATA_PLANE_BEHIND`, `INVALID_OPERATION`.
-pub(crate) fn ensure_can_detach(
-    sources: &ViewSources<'_>,
-    removal: &Operation,
-) -> Result<(), Fault> {
+pub fn ensure_can_detach(sources: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
     let Operation {
         plugin,
         group,

@@ -7,10 +7,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 
-use super::request;
+use crate::request;
 
 /// Builds the command. A pin without a version means the installed one.
-pub(crate) fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fault> {
+pub fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fault> {
     let plugin = request::parse_plugin(&request.name)?;
     let group = request::parse_group(&request.group)?;
     let version = match (request.unpin, request.version.as_str()) {

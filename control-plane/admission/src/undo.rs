@@ -19,8 +19,8 @@ use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
-use super::install::install_revision;
-use super::{Decision, hybrid, purpose, recognize_retry, request};
+use crate::install::install_revision;
+use crate::{Decision, hybrid, purpose, recognize_retry, request};
 
 /// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
 const UNSPECIFIED: u32 = 0;
@@ -66,7 +66,7 @@ fn find_revision<'a>(
 }
 
 /// Decides on an undo, by turning it into the request that installs the earlier revision.
-pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
+pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
     let state = sources.state;
     let body_hash = request::body_hash(request);
     let id = request::parse_request_id(&request.request_id)?;
@@ -144,7 +144,8 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
 }
 
 /// A running operation that locks a plugin, but must not stop its undo.
-pub(crate) enum Obstacle {
+#[derive(Debug)]
+pub enum Obstacle {
     /// A dry run gives way to every undo.
     DryRun(OperationId),
     /// The operation causes the harm, so aborting it is the undo.
@@ -157,7 +158,7 @@ pub(crate) enum Obstacle {
 
 /// Decides how an undo gets past a running operation on its plugin. Returns `None` if there is no
 /// such operation, or if the undo must leave it alone, as it does while traffic shows no harm.
-pub(crate) fn obstacle_to_undo(
+pub fn obstacle_to_undo(
     sources: ViewSources<'_>,
     request: &v1::UndoRequest,
 ) -> Result<Option<Obstacle>, Fault> {

@@ -22,15 +22,12 @@ use kctl_shared::spec::Architecture;
 use kctl_shared::version;
 use kctl_views::ViewSources;
 
-use super::{
+use crate::{
     Decision, OperationRequest, executables, operation_request, order, ownership, purpose,
     recognize_retry, rehearsal, request,
 };
 
-pub(crate) fn install(
-    sources: ViewSources<'_>,
-    request: &v1::InstallRequest,
-) -> Result<Decision, Fault> {
+pub fn install(sources: ViewSources<'_>, request: &v1::InstallRequest) -> Result<Decision, Fault> {
     install_revision(sources, request, None)
 }
 

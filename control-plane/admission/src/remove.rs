@@ -8,12 +8,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
-use super::{Decision, operation_request, policy, recognize_retry, request};
+use crate::{Decision, operation_request, policy, recognize_retry, request};
 
-pub(crate) fn remove(
-    sources: ViewSources<'_>,
-    request: &v1::RemoveRequest,
-) -> Result<Decision, Fault> {
+pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<Decision, Fault> {
     let state = sources.state;
     let mut change = operation_request!(OperationKind::Remove, request);
 

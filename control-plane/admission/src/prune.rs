@@ -12,10 +12,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
-use super::request;
+use crate::request;
 
 #[derive(Default)]
-pub(crate) struct Pruning {
+pub struct Pruning {
     /// One for each plugin.
     pub commands: Vec<Command>,
     pub digests: BTreeSet<Digest>,
@@ -24,7 +24,7 @@ pub(crate) struct Pruning {
 
 /// # Errors
 /// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`.
-pub(crate) fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
+pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
     let reason = request::parse_reason(&request.reason)?;
     let releases = list_releases(sources.state, &request.name)?;
     let mut candidates = match request.keep {
@@ -61,7 +61,7 @@ pub(crate) fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Resu
 }
 
 /// Counts only releases that were installed once. Any other may be waiting for its install.
-pub(crate) fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
+pub fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
     let releases = sources
         .state
         .releases

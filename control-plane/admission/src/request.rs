@@ -12,25 +12,25 @@ use sha2::{Digest as _, Sha256};
 const DEFAULT_GROUP: &str = "default";
 const MAX_REASON: usize = 1_000;
 
-pub(crate) fn parse_plugin(name: &str) -> Result<PluginName, Fault> {
+pub fn parse_plugin(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|fault| fault.hint("kctl plugin list"))
 }
 
-pub(crate) fn parse_group(name: &str) -> Result<GroupName, Fault> {
+pub fn parse_group(name: &str) -> Result<GroupName, Fault> {
     let name = if name.is_empty() { DEFAULT_GROUP } else { name };
     GroupName::parse(name).map_err(|fault| fault.hint("kctl node list"))
 }
 
-pub(crate) fn parse_node(id: &str) -> Result<NodeId, Fault> {
+pub fn parse_node(id: &str) -> Result<NodeId, Fault> {
     NodeId::parse(id).map_err(|fault| fault.hint("kctl node list"))
 }
 
-pub(crate) fn parse_digest(text: &str) -> Result<Digest, Fault> {
+pub fn parse_digest(text: &str) -> Result<Digest, Fault> {
     text.parse()
         .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))
 }
 
-pub(crate) fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> {
+pub fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> {
     let target = target.unwrap_or_default();
     match (target.all_nodes, target.nodes.is_empty()) {
         (true, true) => Ok(Target::AllNodes),
@@ -49,7 +49,7 @@ pub(crate) fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> 
     }
 }
 
-pub(crate) fn parse_request_id(id: &str) -> Result<String, Fault> {
+pub fn parse_request_id(id: &str) -> Result<String, Fault> {
     match uuid::Uuid::parse_str(id) {
         Ok(id) => Ok(id.to_string()),
         Err(_) => Err(
@@ -59,7 +59,7 @@ pub(crate) fn parse_request_id(id: &str) -> Result<String, Fault> {
     }
 }
 
-pub(crate) fn parse_reason(text: &str) -> Result<String, Fault> {
+pub fn parse_reason(text: &str) -> Result<String, Fault> {
     if text.len() > MAX_REASON
         || text
             .chars()
@@ -72,7 +72,7 @@ pub(crate) fn parse_reason(text: &str) -> Result<String, Fault> {
 }
 
 /// Resolves a target to the nodes of the change, in order of their ids.
-pub(crate) fn resolve_target(
+pub fn resolve_target(
     state: &ClusterState,
     group: &GroupName,
     target: &Target,
@@ -120,6 +120,6 @@ pub(crate) fn resolve_target(
 }
 
 /// Hash over what was asked for, to tell a retry from another request with the same id.
-pub(crate) fn body_hash(message: &impl prost::Message) -> String {
+pub fn body_hash(message: &impl prost::Message) -> String {
     hex::encode(Sha256::digest(message.encode_to_vec()))
 }

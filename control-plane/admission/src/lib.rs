@@ -2,23 +2,25 @@
 //! an error.
 //!
 //! Pure: the leader's state, the reports of the agents and the time come in as [`ViewSources`].
-//! [`crate::api`] proposes what is decided here. `apply` checks the operation again, because the
+//! A member's API proposes what is decided here. `apply` checks the operation again, because the
 //! state can change in between.
+//!
+//! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
-pub(crate) mod configs;
+pub mod configs;
 mod executables;
-pub(crate) mod hybrid;
+pub mod hybrid;
 mod install;
 mod order;
 mod ownership;
 mod pin;
 mod policy;
-pub(crate) mod prune;
+pub mod prune;
 mod purpose;
 mod rehearsal;
 mod remove;
-pub(crate) mod request;
+pub mod request;
 mod undo;
 
 use kctl_core::state::installed::InstalledRelease;
@@ -32,14 +34,15 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
-pub(crate) use install::install;
-pub(crate) use pin::pin;
-pub(crate) use rehearsal::gather_dry_runs;
-pub(crate) use remove::remove;
-pub(crate) use undo::{Obstacle, obstacle_to_undo, undo};
+pub use install::install;
+pub use pin::pin;
+pub use rehearsal::gather_dry_runs;
+pub use remove::remove;
+pub use undo::{Obstacle, obstacle_to_undo, undo};
 
 /// The answer to a request.
-pub(crate) enum Decision {
+#[derive(Debug)]
+pub enum Decision {
     Start(Box<Operation>),
     /// An earlier request with the same id started this operation.
     Known(OperationId),
@@ -65,17 +68,17 @@ struct OperationRequest {
 /// messages share no type.
 macro_rules! operation_request {
     ($kind:expr, $request:ident) => {
-        $crate::admission::OperationRequest {
+        $crate::OperationRequest {
             kind: $kind,
-            id: kctl_shared::operation_id::OperationId::new(
-                $crate::admission::request::parse_request_id(&$request.request_id)?,
-            ),
-            body_hash: $crate::admission::request::body_hash($request),
-            plugin: $crate::admission::request::parse_plugin(&$request.plugin)?,
-            group: $crate::admission::request::parse_group(&$request.group)?,
-            target: $crate::admission::request::parse_target($request.target.clone())?,
-            policy: $crate::admission::policy::validate($request.policy.clone())?,
-            reason: $crate::admission::request::parse_reason(&$request.reason)?,
+            id: kctl_shared::operation_id::OperationId::new($crate::request::parse_request_id(
+                &$request.request_id,
+            )?),
+            body_hash: $crate::request::body_hash($request),
+            plugin: $crate::request::parse_plugin(&$request.plugin)?,
+            group: $crate::request::parse_group(&$request.group)?,
+            target: $crate::request::parse_target($request.target.clone())?,
+            policy: $crate::policy::validate($request.policy.clone())?,
+            reason: $crate::request::parse_reason(&$request.reason)?,
         }
     };
 }

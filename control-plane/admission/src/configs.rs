@@ -25,7 +25,7 @@ const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in 
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
-pub(crate) fn ensure_loaded_everywhere(
+pub fn ensure_loaded_everywhere(
     sources: ViewSources<'_>,
     group: &GroupName,
     plugins: &BTreeSet<String>,
@@ -100,7 +100,7 @@ fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+pub fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
     let mut reports = sources
         .state
         .staying_nodes_of(group)
@@ -123,7 +123,7 @@ pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> 
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-pub(crate) fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+pub fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
     ensure_not_posted(sources, group)?;
 
     let may_write_files = sources.state.has_configs_in_files(group);
@@ -147,7 +147,7 @@ pub(crate) fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Re
 ///
 /// # Errors
 /// `PLUGIN_BUSY`.
-pub(crate) fn ensure_not_busy<'a>(
+pub fn ensure_not_busy<'a>(
     sources: ViewSources<'_>,
     group: &GroupName,
     plugins: impl Iterator<Item = &'a str>,

@@ -23,7 +23,6 @@ pub mod config;
 mod data_dir;
 pub mod entry;
 pub mod http;
-pub mod inventory;
 pub mod membership;
 pub mod metrics;
 mod milestones;

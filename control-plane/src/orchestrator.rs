@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use kctl_core::rollout::{self, Plan, WaitingReport};
 use kctl_core::state::command::{Command, Event, Rejection};
+use kctl_inventory::Inventory;
 use kctl_raft::Consensus;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::inventory::Inventory;
 
 /// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
 /// silent.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kctl_core::rollout::WaitingReport;
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::members::MemberAddress;
+use kctl_inventory::Inventory;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
 use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
@@ -21,7 +22,6 @@ use tokio::time::Instant;
 
 use crate::access::expiry;
 use crate::artifacts::conditions;
-use crate::inventory::Inventory;
 use crate::membership::HoldingsByMember;
 use crate::vault;
 

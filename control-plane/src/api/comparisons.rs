@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_core::state::ClusterState;
+use kctl_inventory::AgentRequest;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::chunks;
@@ -39,7 +40,6 @@ use tonic::{Response, Status, Streaming};
 use super::Api;
 use super::entities::{Chunks, bad_message, stream_chunks};
 use crate::access::{caller, ensure_group_allowed, ensure_own_node};
-use crate::inventory::AgentRequest;
 
 /// The leader waits so much longer than the agent's own time limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kctl_core::rollout::fleet::{RejectReason, RejectedAgent};
 use kctl_core::state::maintenance::{NodeChange, unknown_node};
+use kctl_inventory::AgentRequest;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -25,7 +26,6 @@ use tonic::{Request, Response, Status};
 use super::maintenance::unknown_hold;
 use super::{Api, request};
 use crate::access::{caller, ensure_own_node};
-use crate::inventory::AgentRequest;
 
 /// Time limit for an agent to pack and send a plugin.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);

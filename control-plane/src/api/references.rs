@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kctl_admission::hybrid::ConfigOwner;
 use kctl_core::state::operation::Operation;
+use kctl_inventory::AgentRequest;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
@@ -18,7 +19,6 @@ use kctl_views::ViewSources;
 use tokio::sync::oneshot;
 
 use super::Api;
-use crate::inventory::AgentRequest;
 
 /// An agent answers within four seconds, with an error if its Kong has not responded by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

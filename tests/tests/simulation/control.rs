@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 
-use kctl_control_plane::inventory::{Inventory, SessionHandle};
 use kctl_core::desired::node_spec;
 use kctl_core::rollout;
 use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
@@ -19,6 +18,7 @@ use kctl_core::rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason}
 use kctl_core::state::ephemeral::EphemeralAgent;
 use kctl_core::state::operation::Verdict;
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, plan_registration};
+use kctl_inventory::{Inventory, SessionHandle};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;

@@ -16,6 +16,7 @@ use kctl_core::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use kctl_core::state::access::check_agent;
 use kctl_core::state::ephemeral::AgentStart;
 use kctl_core::state::{Command, plan_registration};
+use kctl_inventory::{AgentRequest, SessionHandle};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -30,7 +31,6 @@ use crate::access::ensure_own_node;
 use crate::api::ephemeral;
 use crate::api::maintenance::approval_required;
 use crate::api::references::ReferenceQueries;
-use crate::inventory::{AgentRequest, SessionHandle};
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,

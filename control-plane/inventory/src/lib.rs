@@ -7,6 +7,8 @@
 //! Each agent's stream is a *session* and holds a [`SessionHandle`]. Once a newer stream of the
 //! same node replaces it, its reports are ignored. A *clone* is a second agent that runs under the
 //! same node id, for example on a copied machine.
+//!
+//! May use: `kctl-shared`, `kctl-core`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -107,7 +109,7 @@ pub enum AgentRequest {
         plugin: PluginName,
         answer: oneshot::Sender<pb::References>,
     },
-    /// Answer the question about plugin configurations that has this id; see [`crate::api`].
+    /// Answer the question about plugin configurations that has this id.
     Configs { question: u64 },
 }
 

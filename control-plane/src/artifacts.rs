@@ -35,7 +35,7 @@ use kctl_shared::spec::DiskSpace;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::{Holdings, HoldingsByMember, levels};
+use crate::holdings::{self, Holdings, HoldingsByMember};
 use read_cache::ReadCache;
 use store::FileStore;
 
@@ -148,9 +148,9 @@ impl Artifacts {
         let (version, level) = match Level::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
-                let probe = levels::probe(&self.dialer, &member?.address.grpc);
+                let probe = holdings::probe_level(&self.dialer, &member?.address.grpc);
                 let level = tokio::time::timeout(ASK_TIMEOUT, probe).await.ok()??;
-                (levels::UNREPORTED_VERSION.to_owned(), level)
+                (holdings::UNREPORTED_VERSION.to_owned(), level)
             }
         };
         Some(Holdings {

@@ -22,6 +22,7 @@ pub mod backup;
 pub mod config;
 mod data_dir;
 pub mod entry;
+pub mod holdings;
 pub mod http;
 pub mod membership;
 pub mod metrics;

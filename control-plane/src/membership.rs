@@ -15,40 +15,20 @@ pub mod departure;
 pub mod join;
 pub mod levels;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kctl_core::state::ClusterState;
 use kctl_core::state::members::{Member, MemberAddress, MemberState};
 use kctl_raft::MemberInfo;
-use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
-use kctl_shared::spec::DiskSpace;
+
+use crate::holdings::{Holdings, HoldingsByMember};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;
-
-/// What a member has stored, by its last report to the leader.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holdings {
-    pub applied_index: u64,
-    /// Number of the catalogue's artifacts that the member lacks.
-    pub artifacts_missing: u32,
-    pub first_missing: BTreeSet<Digest>,
-    pub disk: Option<DiskSpace>,
-    /// The version of kctl, and the highest feature level that it supports.
-    pub version: String,
-    pub level: Level,
-    pub certificate: Option<CertificateReport>,
-    /// Public ids of the keys in its `sealing_key_file`.
-    pub sealing_keys: Vec<String>,
-}
-
-/// The reports of the members that answered, by member id.
-pub type HoldingsByMember = BTreeMap<u64, Holdings>;
 
 /// The inputs of every decision here.
 #[derive(Clone, Copy, Debug)]

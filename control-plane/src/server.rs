@@ -46,9 +46,10 @@ use crate::access::{
 use crate::api::{AgentApi, Api, MAX_IMPORT_MESSAGE};
 use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
+use crate::holdings::HoldingsByMember;
 use crate::http::{self, HttpState};
 use crate::membership::levels::Levels;
-use crate::membership::{HoldingsByMember, controller, departure, join};
+use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::status_publisher::StatusPublisher;

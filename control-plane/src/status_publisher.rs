@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::access::expiry;
 use crate::artifacts::conditions;
-use crate::membership::HoldingsByMember;
+use crate::holdings::HoldingsByMember;
 use crate::vault;
 
 /// Changes closer together than this are combined.

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::artifacts::sealed::{self, id_of, missing_key_error, sealed_with};
-use crate::membership::HoldingsByMember;
+use crate::holdings::HoldingsByMember;
 
 /// Keeps former keys apart from other sealed data.
 const FORMER_KEY_CONTEXT: &str = "former sealing key";

@@ -20,8 +20,9 @@ use kctl_shared::proto::v1::{
 };
 
 use super::{Api, request};
+use crate::holdings;
 use crate::membership::controller::with_members;
-use crate::membership::{MembershipView, ensure_quorum_without, levels, successor};
+use crate::membership::{MembershipView, ensure_quorum_without, successor};
 
 /// Time limit for a member to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +68,7 @@ impl Api {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
             // Older members do not report their level.
-            None => levels::probe(&self.publisher.dialer, url)
+            None => holdings::probe(&self.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),
         };

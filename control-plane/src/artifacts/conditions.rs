@@ -10,7 +10,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::Failure;
 
-use crate::membership::HoldingsByMember;
+use crate::holdings::HoldingsByMember;
 
 pub(crate) fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
     let mut conditions = Vec::new();

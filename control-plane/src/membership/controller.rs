@@ -13,8 +13,9 @@ use kctl_core::state::members::MemberState;
 use kctl_raft::Consensus;
 use tokio::sync::watch;
 
-use super::{Holdings, HoldingsByMember, MembershipChange, MembershipView, levels, next_change};
+use super::{MembershipChange, MembershipView, levels, next_change};
 use crate::artifacts::Artifacts;
+use crate::holdings::{Holdings, HoldingsByMember};
 use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.

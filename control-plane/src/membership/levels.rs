@@ -9,16 +9,14 @@
 //! their own level.
 
 use kctl_core::state::Command;
-use kctl_net::network::Dialer;
-use kctl_raft::{Consensus, PEER_TIMEOUTS};
+use kctl_raft::Consensus;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::WhoAmIRequest;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
-use super::{HoldingsByMember, ensure_all_support, next_level};
+use super::{ensure_all_support, next_level};
 use crate::artifacts::Artifacts;
+use crate::holdings::HoldingsByMember;
 
 /// Holds back commands that some member could not decode. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -77,17 +75,4 @@ pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) ->
     })?;
     tracing::info!(%level, "all members support a higher feature level");
     Ok(())
-}
-
-/// The version of the members that report none.
-pub const UNREPORTED_VERSION: &str = "0.1.0";
-
-/// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
-/// second has `AuthService`.
-pub async fn probe(dialer: &Dialer, url: &str) -> Option<Level> {
-    let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
-    match client.who_am_i(WhoAmIRequest {}).await {
-        Ok(_) => Some(Level::TWO),
-        Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Level::ONE),
-    }
 }

@@ -14,7 +14,7 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::Condition;
 
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
-use crate::membership::HoldingsByMember;
+use crate::holdings::HoldingsByMember;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the
 /// certificate authority, or else the key that the cluster created itself.

@@ -1,0 +1,45 @@
+//! A member's report about itself, its *holdings*. The leader collects them to decide who may vote,
+//! and which feature level the cluster may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_net::network::Dialer;
+use kctl_raft::PEER_TIMEOUTS;
+use kctl_shared::certificate::CertificateReport;
+use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::WhoAmIRequest;
+use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_shared::spec::DiskSpace;
+
+/// What a member has stored, by its last report to the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Holdings {
+    pub applied_index: u64,
+    /// Number of the catalogue's artifacts that the member lacks.
+    pub artifacts_missing: u32,
+    pub first_missing: BTreeSet<Digest>,
+    pub disk: Option<DiskSpace>,
+    /// The version of kctl, and the highest feature level that it supports.
+    pub version: String,
+    pub level: Level,
+    pub certificate: Option<CertificateReport>,
+    /// Public ids of the keys in its `sealing_key_file`.
+    pub sealing_keys: Vec<String>,
+}
+
+/// The reports of the members that answered, by member id.
+pub type HoldingsByMember = BTreeMap<u64, Holdings>;
+
+/// The version of the members that report none.
+pub(crate) const UNREPORTED_VERSION: &str = "0.1.0";
+
+/// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
+/// second has `AuthService`.
+pub(crate) async fn probe_level(dialer: &Dialer, url: &str) -> Option<Level> {
+    let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
+    match client.who_am_i(WhoAmIRequest {}).await {
+        Ok(_) => Some(Level::TWO),
+        Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Level::ONE),
+    }
+}

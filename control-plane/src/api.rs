@@ -46,6 +46,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::StatusView;
 use kctl_shared::time::Timestamp;
+use kctl_storage::artifacts::Artifacts;
+use kctl_storage::vault::Vault;
 use kctl_views::ViewSources;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -53,10 +55,8 @@ use tonic::Request;
 
 use crate::access::identity::MemberIdentity;
 use crate::access::{caller, ensure_command_allowed, ensure_group_allowed};
-use crate::artifacts::Artifacts;
 use crate::membership::levels::Levels;
 use crate::status_publisher::StatusPublisher;
-use crate::vault::Vault;
 
 pub use agent::AgentApi;
 pub use comparisons::Comparisons;

@@ -33,17 +33,17 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     AuditRequest, AuditResponse, OperationView, RevisionView, StatusView,
 };
+use kctl_storage::artifacts::CachedArtifact;
+use kctl_storage::vault::Vault;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+use crate::access::{Authorizer, Caller};
+use crate::metrics::Counters;
+
 pub use guard::hosts_for;
 pub use listener::serve;
-
-use crate::access::{Authorizer, Caller};
-use crate::artifacts::CachedArtifact;
-use crate::metrics::Counters;
-use crate::vault::Vault;
 
 /// Largest body of a request: a form with a token and a reason.
 const MAX_FORM_BYTES: usize = 16 << 10;

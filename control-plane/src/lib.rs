@@ -17,12 +17,9 @@
 
 pub mod access;
 pub mod api;
-pub mod artifacts;
-pub mod backup;
 pub mod config;
 mod data_dir;
 pub mod entry;
-pub mod holdings;
 pub mod http;
 pub mod membership;
 pub mod metrics;
@@ -33,7 +30,6 @@ pub mod ports;
 pub mod server;
 mod stall;
 pub mod status_publisher;
-pub mod vault;
 pub mod webhook;
 
 pub use entry::{DAEMON, main};

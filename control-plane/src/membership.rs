@@ -24,8 +24,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
-
-use crate::holdings::{Holdings, HoldingsByMember};
+use kctl_storage::holdings::{Holdings, HoldingsByMember};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;

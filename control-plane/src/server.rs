@@ -31,6 +31,9 @@ use kctl_shared::proto::v1::node_service_server::NodeServiceServer;
 use kctl_shared::proto::v1::operation_service_server::OperationServiceServer;
 use kctl_shared::proto::v1::plugin_service_server::PluginServiceServer;
 use kctl_shared::time::Timestamp;
+use kctl_storage::artifacts::{Artifacts, MemberKeys};
+use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::vault::{self, Vault};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -44,16 +47,13 @@ use crate::access::{
     Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder, MAX_ANONYMOUS_MESSAGE,
 };
 use crate::api::{AgentApi, Api, MAX_IMPORT_MESSAGE};
-use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
-use crate::holdings::HoldingsByMember;
 use crate::http::{self, HttpState};
 use crate::membership::levels::Levels;
 use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::status_publisher::StatusPublisher;
-use crate::vault::{self, Vault};
 use crate::webhook::Webhook;
 use crate::{data_dir, orchestrator};
 

@@ -16,14 +16,14 @@ use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
 use kctl_shared::time::Timestamp;
+use kctl_storage::artifacts::conditions;
+use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::vault;
 use kctl_views::ViewSources;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::access::expiry;
-use crate::artifacts::conditions;
-use crate::holdings::HoldingsByMember;
-use crate::vault;
 
 /// Changes closer together than this are combined.
 const DEBOUNCE: Duration = Duration::from_millis(50);

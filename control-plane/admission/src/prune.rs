@@ -14,7 +14,7 @@ use kctl_views::ViewSources;
 
 use crate::request;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Pruning {
     /// One for each plugin.
     pub commands: Vec<Command>,

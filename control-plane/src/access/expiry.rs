@@ -7,8 +7,7 @@ use kctl_shared::certificate::{DAY_MS, Validity};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
-
-use crate::holdings::HoldingsByMember;
+use kctl_storage::holdings::HoldingsByMember;
 
 /// How long before the authority's expiry to warn. A company may take weeks to issue a new one.
 const AUTHORITY_NOTICE_MS: u64 = 90 * DAY_MS;

@@ -36,12 +36,12 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::time::Timestamp;
+use kctl_storage::vault::Vault;
 use tokio_util::sync::CancellationToken;
 
 use super::CertificateNames;
 use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
-use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.
 const CERTIFICATES_FILE: &str = "certificates";

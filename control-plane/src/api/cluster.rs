@@ -9,12 +9,13 @@ use std::pin::Pin;
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codec::chunks;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{self, cluster_service_server::ClusterService};
+use kctl_shared::proto::v1;
+use kctl_shared::proto::v1::cluster_service_server::ClusterService;
+use kctl_storage::backup::write;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use super::Api;
-use crate::backup::write;
 
 #[tonic::async_trait]
 impl ClusterService for Api {

@@ -18,9 +18,9 @@ use kctl_shared::proto::v1::{
     IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
     TransferLeaderResponse,
 };
+use kctl_storage::holdings;
 
 use super::{Api, request};
-use crate::holdings;
 use crate::membership::controller::with_members;
 use crate::membership::{MembershipView, ensure_quorum_without, successor};
 
@@ -68,7 +68,7 @@ impl Api {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
             // Older members do not report their level.
-            None => holdings::probe(&self.publisher.dialer, url)
+            None => holdings::probe_level(&self.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),
         };

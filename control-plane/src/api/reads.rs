@@ -5,10 +5,10 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView};
+use kctl_storage::artifacts::CachedArtifact;
 
 use super::Api;
 use crate::access::{Caller, ensure_artifact_allowed, no_caller};
-use crate::artifacts::CachedArtifact;
 use crate::http::{Gauges, MemberReads, Readiness};
 
 #[tonic::async_trait]

@@ -3,9 +3,9 @@
 
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_shared::digest::Digest;
+use kctl_storage::artifacts::outline;
 
 use super::Api;
-use crate::artifacts::outline;
 
 impl Api {
     /// A sentence about the tables that a removal leaves in the database; empty if there are none.

@@ -24,12 +24,12 @@ use kctl_shared::proto::v1::artifact_service_server::ArtifactService;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
+use kctl_storage::artifacts::outline;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::import::{PackedRelease, pack};
 use super::{Api, request};
 use crate::access::caller;
-use crate::artifacts::outline;
 use crate::http::MemberReads as _;
 
 /// Bytes of each text of an origin.

@@ -9,9 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
+use kctl_storage::vault::Vault;
 use serde::{Deserialize, Serialize};
-
-use crate::vault::Vault;
 
 const SEALING_CONTEXT: &str = "dashboard session";
 const LIFETIME_MS: u64 = 12 * 3_600_000;

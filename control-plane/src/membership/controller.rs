@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use kctl_core::state::members::MemberState;
 use kctl_raft::Consensus;
+use kctl_storage::artifacts::Artifacts;
+use kctl_storage::holdings::{Holdings, HoldingsByMember};
+use kctl_storage::vault::Vault;
 use tokio::sync::watch;
 
 use super::{MembershipChange, MembershipView, levels, next_change};
-use crate::artifacts::Artifacts;
-use crate::holdings::{Holdings, HoldingsByMember};
-use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.
 const CHANGING_INTERVAL: Duration = Duration::from_millis(500);

@@ -10,8 +10,7 @@ use std::time::Duration;
 use kctl_core::state::members::MemberState;
 use kctl_raft::Consensus;
 use kctl_shared::fault::Fault;
-
-use crate::artifacts::Artifacts;
+use kctl_storage::artifacts::Artifacts;
 
 /// Longer than an election takes. Asking is cheap.
 const ASK_AFTER_SILENCE: Duration = Duration::from_secs(3);

@@ -13,10 +13,10 @@ use kctl_raft::Consensus;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_storage::artifacts::Artifacts;
+use kctl_storage::holdings::HoldingsByMember;
 
 use super::{ensure_all_support, next_level};
-use crate::artifacts::Artifacts;
-use crate::holdings::HoldingsByMember;
 
 /// Holds back commands that some member could not decode. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use kctl_control_plane::access::Caller;
-use kctl_control_plane::artifacts::CachedArtifact;
 use kctl_control_plane::http::{self, Gauges, HttpState, MemberReads, Readiness};
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
@@ -16,6 +15,7 @@ use kctl_shared::proto::v1::{
     WaitingOn,
 };
 use kctl_shared::time::Timestamp;
+use kctl_storage::artifacts::CachedArtifact;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -10,12 +10,12 @@ use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{ReleaseView, ReleasesRequest};
 use kctl_shared::runtime::spawn_blocking;
+use kctl_storage::artifacts::outline;
 
 use super::advice::Advice;
 use super::catalogue::short_digest;
 use super::request::into_message;
 use super::{Content, PageRequest, clip, link, static_page};
-use crate::artifacts::outline;
 
 /// Most lines on the page. Files after them are only named.
 const MAX_LINES: usize = 3_000;

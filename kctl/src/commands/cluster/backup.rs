@@ -5,14 +5,14 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kctl_control_plane::backup::restore::{self, RestoreOptions};
-use kctl_control_plane::backup::{Manifest, read};
 use kctl_control_plane::config::Config;
 use kctl_net::file;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::BackupRequest;
+use kctl_storage::backup::restore::{self, RestoreOptions};
+use kctl_storage::backup::{Manifest, read};
 use serde::Serialize;
 
 use crate::cli::RestoreArgs;

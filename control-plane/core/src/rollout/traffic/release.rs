@@ -28,6 +28,7 @@ use crate::state::model::ClusterState;
 use crate::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 
 /// The traffic of the operation's group, divided by whether the nodes have the release.
+#[derive(Debug)]
 pub struct ReleaseTraffic<'a> {
     state: &'a ClusterState,
     operation: &'a Operation,
@@ -36,7 +37,7 @@ pub struct ReleaseTraffic<'a> {
 }
 
 /// A node that has loaded the release.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct ChangedNode<'a> {
     pub traffic: NodeTraffic<'a>,
     pub loaded_at: Timestamp,
@@ -93,7 +94,7 @@ impl<'a> ReleaseTraffic<'a> {
         }
     }
 
-    pub fn of_round(round: &PlanningRound<'a>) -> Self {
+    pub(super) fn of_round(round: &PlanningRound<'a>) -> Self {
         Self::new(round.state, round.fleet, round.operation, round.now)
     }
 

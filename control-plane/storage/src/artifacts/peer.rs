@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use kctl_admission::request;
 use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
@@ -144,11 +143,16 @@ fn to_message(digests: &BTreeSet<Digest>) -> pb::Digests {
     }
 }
 
+fn parse_digest(text: &str) -> Result<Digest, Fault> {
+    text.parse()
+        .map_err(|error| Fault::new(Code::INVALID_DIGEST, format!("{error}")))
+}
+
 fn parse_digests(message: &pb::Digests) -> Result<BTreeSet<Digest>, Fault> {
     message
         .digests
         .iter()
-        .map(|text| request::parse_digest(text))
+        .map(|text| parse_digest(text))
         .collect()
 }
 
@@ -211,7 +215,7 @@ impl PeerService for Artifacts {
         let mut digest = None;
         let mut spool = self.spool();
         while let Some(part) = stream.message().await? {
-            digest = Some(request::parse_digest(&part.digest)?);
+            digest = Some(parse_digest(&part.digest)?);
             spool.push(&part.data).await?;
         }
         let digest = digest.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
@@ -226,7 +230,7 @@ impl PeerService for Artifacts {
         &self,
         request: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
-        let digest = request::parse_digest(&request.into_inner().digest)?;
+        let digest = parse_digest(&request.into_inner().digest)?;
         let chunks = self
             .get(&digest)
             .await?
@@ -259,7 +263,7 @@ impl PeerService for Artifacts {
         &self,
         request: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
-        let digest = request::parse_digest(&request.into_inner().digest)?;
+        let digest = parse_digest(&request.into_inner().digest)?;
         Ok(Response::new(pb::StoreArtifactResponse {
             present: self.store.has(&digest),
         }))

@@ -8,7 +8,7 @@
 //! The service that transfers artifacts also carries each member's report about itself, its
 //! [`Holdings`].
 
-pub(crate) mod conditions;
+pub mod conditions;
 mod peer;
 mod read_cache;
 pub(crate) mod sealed;
@@ -41,7 +41,8 @@ use store::FileStore;
 
 pub use peer::MemberKeys;
 pub use read_cache::CachedArtifact;
-pub(crate) use store::{file_name, outline, verify_digest};
+pub use store::outline;
+pub(crate) use store::{file_name, verify_digest};
 
 /// How often a member looks for missing artifacts of the catalogue.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);

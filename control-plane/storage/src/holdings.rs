@@ -32,11 +32,11 @@ pub struct Holdings {
 pub type HoldingsByMember = BTreeMap<u64, Holdings>;
 
 /// The version of the members that report none.
-pub(crate) const UNREPORTED_VERSION: &str = "0.1.0";
+pub const UNREPORTED_VERSION: &str = "0.1.0";
 
 /// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
 /// second has `AuthService`.
-pub(crate) async fn probe_level(dialer: &Dialer, url: &str) -> Option<Level> {
+pub async fn probe_level(dialer: &Dialer, url: &str) -> Option<Level> {
     let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {
         Ok(_) => Some(Level::TWO),

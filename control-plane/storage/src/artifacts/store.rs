@@ -198,7 +198,7 @@ pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
 }
 
 /// Parses and checks a release's artifact on another thread; see [`Package::outline`].
-pub(crate) async fn outline(blob: Blob) -> Result<Package, Fault> {
+pub async fn outline(blob: Blob) -> Result<Package, Fault> {
     let read = spawn_blocking(move || Package::outline(blob.reader())).await;
     read.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
 }
@@ -217,7 +217,7 @@ impl Artifacts {
     }
 
     /// A buffer for an artifact that is being received.
-    pub(crate) fn spool(&self) -> Spool {
+    pub fn spool(&self) -> Spool {
         Spool::new(&self.store.dir, MAX_ARTIFACT)
     }
 

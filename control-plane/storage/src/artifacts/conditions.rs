@@ -12,7 +12,7 @@ use kctl_shared::spec::Failure;
 
 use crate::holdings::HoldingsByMember;
 
-pub(crate) fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
+pub fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for digest in find_lost(state, holdings) {
         let Fault { code, message, .. } = describe_loss(state, &digest);

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::rollout::{self, Plan, WaitingReport};
+use kctl_core::rollout::waiting::WaitingReport;
+use kctl_core::rollout::{self, Plan};
 use kctl_core::state::command::{Command, Event, Rejection};
 use kctl_inventory::Inventory;
 use kctl_raft::Consensus;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, stream};
-use kctl_core::rollout::WaitingReport;
+use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::SealingKey;
 use kctl_inventory::Inventory;
 use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::rollout::WaitingReport;
 use kctl_core::rollout::fleet::Fleet;
+use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::members::MemberAddress;
 use kctl_inventory::Inventory;
 use kctl_net::network::{Dialer, MAX_MESSAGE};

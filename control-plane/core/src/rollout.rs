@@ -36,46 +36,36 @@ mod node_lookup;
 mod older_releases;
 mod on_failure;
 mod preflight;
+mod proof;
+mod propagation;
 pub mod rehearsal;
 mod rescue;
+mod round;
 pub mod route_watches;
 pub mod runbook;
 mod served;
 pub mod traffic;
+pub mod waiting;
 pub mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Failure, Grant, NodeStatus, PluginStatus, Stage};
+use kctl_shared::spec::{PluginStatus, Stage};
 use kctl_shared::time::Timestamp;
 
-pub use self::limits::NOTHING_LEFT;
 use crate::state::command::Command;
 use crate::state::fence;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind, Verdict};
+use crate::state::operation::{Step, StepKind, Verdict};
 use crate::state::progress::settle_command;
 use barrier::Judgement;
 use fleet::Fleet;
-use gate::WaveGate;
+use proof::RequiredProof;
+use round::{PlanningRound, WaveGate};
+use waiting::WaitingReport;
 
-/// Why an operation does not move at the moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WaitingOn {
-    /// The node that the operation waits for. `None`: it waits for the control plane, or for time
-    /// to pass.
-    pub node: Option<NodeId>,
-    pub reason: Code,
-    pub message: String,
-    pub since: Timestamp,
-}
-
-/// Why each live operation does not move.
-pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
+pub use self::limits::NOTHING_LEFT;
 
 /// The result of [`plan`]: the commands to propose, and the reasons to wait that users see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -178,131 +168,7 @@ impl BusyNodes {
     }
 }
 
-/// One operation in one round of planning; shared by the files of this module.
-pub(crate) struct PlanningRound<'a> {
-    pub state: &'a ClusterState,
-    pub fleet: &'a Fleet,
-    pub now: Timestamp,
-    pub operation: &'a Operation,
-    /// The reasons to wait that this round has found so far.
-    pub waiting: Vec<WaitingOn>,
-}
-
 impl<'a> PlanningRound<'a> {
-    /// The node's report, if it came from the agent start that is currently registered. Earlier
-    /// ones prove nothing.
-    pub fn current_report(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {
-        node_lookup::current_report(self.state.nodes.get(node), self.fleet.reports.get(node))
-    }
-
-    /// The status of the operation's plugin in that report, if it answers `grant`.
-    pub fn answer(&self, node: &NodeId, grant: Grant) -> Option<&'a PluginStatus> {
-        self.current_report(node)?
-            .status
-            .plugins
-            .get(&self.operation.plugin)
-            .filter(|status| status.grant == grant)
-    }
-
-    /// The latest status of each node of the operation's group that has reported.
-    fn group_statuses(&self) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
-        let fleet = self.fleet;
-        self.state
-            .nodes_of(&self.operation.group)
-            .filter_map(move |(node, _)| fleet.status(node))
-    }
-
-    /// Records a reason to wait. Always returns `None`, so that a planner can return the result.
-    fn wait(&mut self, reason: WaitingOn) -> Option<Command> {
-        self.waiting.push(reason);
-        None
-    }
-
-    /// Like [`Self::wait`], for a node in the current step.
-    fn wait_for(&mut self, node: &NodeId, reason: Code, message: String) -> Option<Command> {
-        let is_silent = reason == Code::AGENT_UNREACHABLE;
-        let since = if is_silent {
-            self.fleet.last_seen(node)
-        } else {
-            self.step_started_at()
-        };
-        self.wait(WaitingOn {
-            node: Some(node.clone()),
-            reason,
-            message,
-            since,
-        })
-    }
-
-    fn step_started_at(&self) -> Timestamp {
-        self.operation
-            .current_step()
-            .and_then(|step| step.started_at)
-            .unwrap_or(self.now)
-    }
-
-    /// Leaves out a field of a command that members below feature level 5 would drop.
-    fn omit_below_level_five<T>(&self, field: Option<T>) -> Option<T> {
-        if self.state.feature_level < Level::FIVE {
-            return None;
-        }
-        field
-    }
-
-    /// The command that passes the current barrier. `checked` says what the step has checked on
-    /// traffic, and `scanned` is the grant of the scan for entities that the decision rests on.
-    fn advance_command(
-        &self,
-        summary: String,
-        checked: Option<String>,
-        scanned: Option<Grant>,
-    ) -> Command {
-        let summary = match &checked {
-            Some(sentence) => summary + traffic::summary::SEPARATOR + sentence,
-            None => summary,
-        };
-        let operation = self.operation.id.clone();
-        let from = self.operation.cursor;
-        Command::AdvanceCursor {
-            operation,
-            from,
-            summary,
-            checked: self.omit_below_level_five(checked),
-            scanned,
-        }
-    }
-
-    /// The command that replaces the remaining steps, for example by those of a rollback.
-    fn reroute_command(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
-        let operation = self.operation.id.clone();
-        let from = self.operation.cursor;
-        Command::Reroute {
-            operation,
-            from,
-            phase,
-            error,
-            steps,
-        }
-    }
-
-    fn pause_command(&self, cause: PauseCause, failed_node: Option<&NodeId>) -> Command {
-        Command::Hold {
-            operation: self.operation.id.clone(),
-            from: self.operation.cursor,
-            cause,
-            failed_node: self.omit_below_level_five(failed_node.cloned()),
-        }
-    }
-
-    /// The command that fails nodes which were already verified in the current step.
-    fn relapse_command(&self, failures: BTreeMap<NodeId, Failure>) -> Command {
-        Command::Relapse {
-            operation: self.operation.id.clone(),
-            step: self.operation.cursor,
-            failures,
-        }
-    }
-
     /// Plans the operation's next command. The first rule that has one wins.
     fn plan_next_command(&mut self, busy_nodes: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
@@ -382,7 +248,7 @@ impl<'a> PlanningRound<'a> {
     /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to
     /// wait.
     fn collect_verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
-        let proof = barrier::RequiredProof::of(self, step);
+        let proof = RequiredProof::of(self, step);
         let mut verdicts = Vec::new();
         for joined in node_lookup::join_nodes(self, step.nodes.len(), step.open_nodes()) {
             let Some(grant) = joined.entry.grant else {

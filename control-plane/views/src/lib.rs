@@ -25,7 +25,7 @@ mod traffic;
 mod warnings;
 
 use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::{WaitingOn, WaitingReport};
+use kctl_core::rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_core::state::model::ClusterState;
 use kctl_shared::attention;
 use kctl_shared::proto::v1;

@@ -9,7 +9,7 @@ mod routes;
 use kctl_core::rollout::route_watches::operation_key;
 use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
 use kctl_core::rollout::traffic::release::ReleaseTraffic;
-use kctl_core::rollout::traffic::verdict;
+use kctl_core::rollout::traffic::verdict::{self, change};
 use kctl_core::state::operation::{Operation, OperationKind, Phase};
 use kctl_shared::proto::v1;
 use kctl_shared::routes::{RouteCounts, Series};
@@ -68,7 +68,7 @@ impl Sample<'_> {
 
     /// The same node's traffic before the change. It ends where this sample begins.
     fn baseline(&self) -> Self {
-        let length_ms = verdict::measure_baseline(self.history, self.from).ms;
+        let length_ms = change::measure_baseline(self.history, self.from).ms;
         Self {
             traffic: self.traffic,
             history: self.history.up_to(self.from),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kctl_core::rollout::traffic::summary::SEPARATOR;
+use kctl_core::state::operation::TRAFFIC_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{StepKind, StepPhase};
 use kctl_shared::operation_log::step_title;
@@ -161,6 +161,6 @@ fn describe_shared_result(step: &StepView) -> String {
         result.insert_str(0, "per plugin, ");
     }
     // Leave out the check of traffic, so that equal results can share a line.
-    let traffic = format!("{SEPARATOR}{}", step.checked);
+    let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
     result.strip_suffix(&traffic).unwrap_or(&result).to_owned()
 }

@@ -12,7 +12,8 @@ use kctl_shared::spec::{EntityReport, Grant, NodeStatus};
 
 use super::data_planes::{self, WaitUntil};
 use super::detach::{applier_report, wait_for_plane};
-use super::{PlanningRound, WaitingOn};
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
 use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;

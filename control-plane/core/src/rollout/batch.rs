@@ -11,7 +11,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
 
-use super::{PlanningRound, WaitingOn, runbook};
+use super::round::PlanningRound;
+use super::runbook;
+use super::waiting::WaitingOn;
 use crate::state::command::Command;
 use crate::state::operation::{Operation, Phase, Step, StepKind};
 use crate::state::{batch, entity_queue};

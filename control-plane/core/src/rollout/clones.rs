@@ -9,7 +9,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 
-use super::{PlanningRound, WaitingOn};
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
 use crate::state::operation::Phase;
 
 pub const CODE: Code = Code::NODE_ID_IN_USE;

@@ -23,9 +23,9 @@ use kctl_shared::time::Timestamp;
 
 use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, WaitUntil};
-use super::fleet::{Fleet, Liveness};
+use super::fleet::{self, Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
-use super::{WaitingOn, node_lookup};
+use super::waiting::WaitingOn;
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended_plugins};
 use crate::state::model::{ClusterState, Node};
@@ -193,7 +193,7 @@ pub(super) fn report_of<'a>(
     node: &NodeId,
 ) -> Option<&'a ConfigReport> {
     let (_, grant) = configs.applier.as_ref()?;
-    let report = node_lookup::current_report(state.nodes.get(node), fleet.reports.get(node))?;
+    let report = fleet::current_report(state.nodes.get(node), fleet.reports.get(node))?;
     report
         .status
         .configs

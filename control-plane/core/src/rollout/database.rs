@@ -12,8 +12,8 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{Fleet, Liveness};
-use super::gate::WaveGate;
-use super::{PlanningRound, WaitingOn};
+use super::round::{PlanningRound, WaveGate};
+use super::waiting::WaitingOn;
 use crate::state::operation::{Phase, Step, StepKind};
 
 /// The wait for the node's database, if its agent reports an outage.

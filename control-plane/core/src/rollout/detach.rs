@@ -29,7 +29,9 @@ use kctl_shared::time::Timestamp;
 use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, LaggingPlane, WaitUntil};
 use super::fleet::{AgentReport, Liveness};
-use super::{PlanningRound, WaitingOn, limits, runbook, served, traffic};
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
+use super::{limits, propagation, runbook, traffic};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 
@@ -296,7 +298,7 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         // Usually the next step reloads Kong, which drops the deleted configurations at once.
         // Before a pause, wait until the running workers have dropped them.
         if !operation.entities.is_empty()
-            && let Some(waiting) = served::check_group_propagation(round, empty_since)
+            && let Some(waiting) = propagation::check_group_propagation(round, empty_since)
         {
             return round.wait(waiting);
         }

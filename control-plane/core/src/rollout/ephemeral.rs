@@ -16,9 +16,11 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongFacts};
 use kctl_shared::time::Timestamp;
 
+use super::clones;
 use super::fleet::{Fleet, Liveness, RejectReason};
 use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
-use super::{PlanningRound, WaitingOn, clones};
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
 use crate::state::churn::{self, Departure};
 use crate::state::command::Command;
 use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, find_unwanted_plugins};

@@ -28,6 +28,7 @@ use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
 use crate::state::ClusterState;
 use crate::state::command::Command;
 use crate::state::maintenance::{NodeChange, has_outdated_state, known_since};
+use crate::state::model::Node;
 
 /// After this long without a sign of life, a node is named as a reason to wait.
 pub const SUSPECT_MS: u64 = 10_000;
@@ -456,4 +457,14 @@ impl Fleet {
                 status.kong.state == KongState::Running && status.kong.has_admin_api
             })
     }
+}
+
+/// `report`, if it came from the agent start that is currently registered. Earlier ones prove
+/// nothing.
+pub(crate) fn current_report<'a>(
+    record: Option<&Node>,
+    report: Option<&'a AgentReport>,
+) -> Option<&'a AgentReport> {
+    let boot = record?.boot;
+    report.filter(|report| report.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }

@@ -16,20 +16,14 @@ use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
 
 use super::fleet::Liveness;
-use super::{PlanningRound, WaitingOn, barrier, limits};
-use crate::state::command::Command;
+use super::proof::RequiredProof;
+use super::round::{PlanningRound, WaveGate};
+use super::waiting::{self, WaitingOn};
 use crate::state::operation::{NodeStep, Operation, OperationPause, PauseCause, Step, StepKind};
 
 /// How long a Kong may be unready while its wave bakes, for example because it reloads for another
 /// plugin. Without a bake, the node deadline applies.
 const UNREADY_MS: u64 = 10_000;
-
-#[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
-pub(crate) enum WaveGate {
-    Open,
-    /// The wave may not pass. The command, if any, fails nodes or pauses the operation.
-    Closed(Option<Command>),
-}
 
 /// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. A wave
 /// that a user has promoted may always pass. Adds the reasons for waiting to `round.waiting`.
@@ -109,7 +103,7 @@ struct Problem {
 /// cluster or have probably gone.
 fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
     let mut health = WaveHealth::default();
-    let proof = barrier::RequiredProof::of(round, wave);
+    let proof = RequiredProof::of(round, wave);
     for (node, entry) in wave
         .verified_nodes()
         .filter(|(node, _)| round.state.is_staying(node))
@@ -187,7 +181,7 @@ fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem
 /// Checks that the node's latest report still shows what it was verified with.
 fn find_plugin_problem(
     round: &PlanningRound<'_>,
-    proof: &barrier::RequiredProof<'_>,
+    proof: &RequiredProof<'_>,
     node: &NodeId,
     entry: &NodeStep,
 ) -> Option<Problem> {
@@ -234,7 +228,7 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
         PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(operation, 1)),
         PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(operation, *wave)),
         PauseCause::Person { reason } => {
-            let why = limits::format_reason(reason);
+            let why = waiting::format_reason(reason);
             (
                 Code::PAUSED,
                 format!("paused by a person{why}; to continue: kctl operation resume {id}"),

@@ -14,9 +14,10 @@ use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Purpose, Stage};
 
-use super::fleet::Fleet;
-use super::node_lookup::current_report;
-use super::{PlanningRound, WaitingOn, barrier};
+use super::fleet::{Fleet, current_report};
+use super::proof;
+use super::round::PlanningRound;
+use super::waiting::{WaitingOn, format_reason};
 use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::intervene::suggest_excuse;
@@ -24,15 +25,6 @@ use crate::state::maintenance::NodeChange;
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::StepKind;
 use crate::state::window;
-
-/// The reason that a person gave, in parentheses; empty if there is none.
-pub(crate) fn format_reason(reason: &str) -> String {
-    if reason.is_empty() {
-        String::new()
-    } else {
-        format!(" ({reason})")
-    }
-}
 
 /// Why no step of this `kind` may begin in the operation's group, if so. A *rescue*, such as a
 /// rollback, ignores maintenance windows, but not a hold.
@@ -174,7 +166,7 @@ fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     }
     let is_empty = status.plugins.values().all(|plugin| {
         let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
-        let was_installed_by_others = barrier::is_foreign(plugin);
+        let was_installed_by_others = proof::is_foreign(plugin);
         plugin.grant == grant && plugin.staged.is_empty() && (is_absent || was_installed_by_others)
     });
     is_empty.then(|| NOTHING_LEFT.into())

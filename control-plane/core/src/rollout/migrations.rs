@@ -8,8 +8,7 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 
-use super::fleet::{Fleet, Liveness};
-use super::node_lookup::current_report;
+use super::fleet::{Fleet, Liveness, current_report};
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::{Operation, StepKind};
 

@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::PluginStatus;
 use kctl_shared::time::Timestamp;
 
-use super::PlanningRound;
+use super::round::PlanningRound;
 use crate::state::operation::{OperationKind, Step, StepKind, Verdict};
 
 /// How long an operation waits for the first such Kong, which its supervisor may be restarting.

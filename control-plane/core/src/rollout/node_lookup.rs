@@ -9,12 +9,11 @@ use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::iter::Peekable;
 
-use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, PluginStatus};
 
-use super::PlanningRound;
-use super::fleet::AgentReport;
+use super::fleet::{AgentReport, current_report};
+use super::round::PlanningRound;
 use crate::state::model::Node;
 use crate::state::operation::NodeStep;
 
@@ -44,16 +43,6 @@ impl<'a> JoinedNode<'a> {
             .get(plugin)
             .filter(|status| status.grant == grant)
     }
-}
-
-/// `report`, if it came from the agent start that is currently registered. Earlier ones prove
-/// nothing.
-pub(crate) fn current_report<'a>(
-    record: Option<&Node>,
-    report: Option<&'a AgentReport>,
-) -> Option<&'a AgentReport> {
-    let boot = record?.boot;
-    report.filter(|report| report.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
 /// Joins `entries`, which are in order of node ids, with records and reports.

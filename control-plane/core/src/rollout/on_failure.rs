@@ -6,7 +6,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
-use super::{PlanningRound, database, ephemeral, runbook};
+use super::round::PlanningRound;
+use super::{database, ephemeral, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};

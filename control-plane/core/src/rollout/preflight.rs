@@ -5,7 +5,7 @@
 
 use kctl_shared::spec::PreflightCheck;
 
-use super::PlanningRound;
+use super::round::PlanningRound;
 use crate::state::operation::Step;
 
 /// What a node did for each check, the most thorough first.

@@ -13,9 +13,9 @@ use kctl_shared::spec::{Failure, KongFacts, KongRole, NodeStatus};
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{Fleet, Liveness};
-use super::gate::WaveGate;
 use super::on_failure::pause_or_roll_back;
-use super::{PlanningRound, batch, limits, runbook};
+use super::round::{PlanningRound, WaveGate};
+use super::{batch, limits, runbook};
 use crate::state::batch::siblings;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;

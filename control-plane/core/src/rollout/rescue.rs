@@ -15,8 +15,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{PluginStatus, Purpose};
 use kctl_shared::time::Timestamp;
 
-use super::PlanningRound;
 use super::fleet::Liveness;
+use super::round::PlanningRound;
 use crate::state::command::Command;
 use crate::state::intervene::has_room_for;
 use crate::state::operation::{Intervention, RequestKey, Step, StepKind};

@@ -1,9 +1,8 @@
 //! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25 in
 //! ARCHITECTURE.md).
 //!
-//! Kong's workers take a while to use a plugin configuration (an *entity*) after it was written,
-//! and no API tells when they do. So the leader waits for the longest delay that Kong's settings
-//! allow. It does so for idle nodes too, because their next request may come at any moment.
+//! Kong's workers take a while to use a plugin configuration (an *entity*) after it was written;
+//! see [`super::propagation`].
 //!
 //! After its last step, an operation may also be *finishing*: the nodes that write the managed
 //! configurations of its plugin compare them with Kong once more. The operation waits for that, and
@@ -14,16 +13,18 @@ use std::slice;
 
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, is_declarative_file_error};
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{Failure, KongState};
-use kctl_shared::time::Timestamp;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::Failure;
 
+use super::configs;
 use super::data_planes::{self, WaitUntil};
-use super::fleet::{Fleet, Liveness};
+use super::fleet::Liveness;
+use super::propagation::check_group_propagation;
+use super::round::PlanningRound;
 use super::traffic::node_traffic::NodeTraffic;
-use super::{PlanningRound, WaitingOn, configs};
+use super::waiting::WaitingOn;
 use crate::state::command::Command;
-use crate::state::model::{ClusterState, Group};
+use crate::state::model::Group;
 use crate::state::operation::{OperationKind, StepKind};
 
 /// How long an upgrade waits for the comparison. A data plane takes up to 10 seconds to connect
@@ -32,70 +33,6 @@ const UPGRADE_DEADLINE_MS: u64 = 60_000;
 
 /// Takes the place of an id if it is unknown which configurations are unserved.
 const UNKNOWN_CONFIGS: &str = "";
-
-/// Returns the wait until all workers use the entities that were written at `written_at`. The
-/// `writer` node need not poll the database for them.
-pub(super) fn check_propagation(
-    state: &ClusterState,
-    fleet: &Fleet,
-    now: Timestamp,
-    group: &GroupName,
-    writer: Option<&NodeId>,
-    written_at: Timestamp,
-) -> Option<WaitingOn> {
-    // Each running Kong first polls its database, and then its workers rebuild their plugins. The
-    // slowest Kong decides.
-    let mut delay_ms: u64 = 0;
-    for (node, _) in state.nodes_of(group) {
-        let Some(status) = fleet.status(node) else {
-            continue;
-        };
-        let kong = &status.kong;
-        if kong.state != KongState::Running {
-            continue;
-        }
-        let poll_ms = if writer == Some(node) {
-            0
-        } else {
-            kong.poll_ms
-        };
-        delay_ms = delay_ms.max(poll_ms.saturating_add(kong.rebuild_ms));
-    }
-    if now.since(written_at) >= delay_ms {
-        return None;
-    }
-    let seconds = delay_ms.div_ceil(1000);
-    let message = format!("up to {seconds} s until every worker serves the configurations");
-    Some(WaitingOn {
-        node: None,
-        reason: Code::PROPAGATION,
-        message,
-        since: written_at,
-    })
-}
-
-/// As [`check_propagation`], for entities that a node of the operation's group has written.
-pub(super) fn check_group_propagation(
-    round: &PlanningRound<'_>,
-    written_at: Timestamp,
-) -> Option<WaitingOn> {
-    let group = &round.operation.group;
-    // The task of writing can move between nodes, so the writer is certain only if the group has a
-    // single node.
-    let mut nodes = round.state.nodes_of(group).map(|(node, _)| node);
-    let only_node = match (nodes.next(), nodes.next()) {
-        (Some(node), None) => Some(node),
-        _ => None,
-    };
-    check_propagation(
-        round.state,
-        round.fleet,
-        round.now,
-        group,
-        only_node,
-        written_at,
-    )
-}
 
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
 pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {

@@ -38,8 +38,8 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::TrafficReport;
 
-use super::PlanningRound;
 use super::fleet::Fleet;
+use super::round::PlanningRound;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Step, StepKind};
 

@@ -25,9 +25,10 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
+use kctl_core::rollout;
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::{self, WaitingOn};
+use kctl_core::rollout::waiting::WaitingOn;
 use kctl_core::state::history::Revision;
 use kctl_core::state::model::{Node, NodeFacts};
 use kctl_core::state::operation::{Operation, Phase, Policy, StepKind, StepPhase};

@@ -4,8 +4,8 @@ use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
 
 use super::node_traffic::NodeTraffic;
+use super::verdict::finding::{Finding, Harm};
 use super::verdict::routes::NodeRoutes;
-use super::verdict::{Finding, Harm};
 use super::watch::{ROUTE_REQUESTS, RouteWatch, WatchLength, predict_requests};
 
 pub(super) struct JudgedNode<'a> {

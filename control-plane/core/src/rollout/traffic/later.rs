@@ -13,7 +13,9 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{History, MemoryGrowth};
 
 use super::node_traffic::NodeTraffic;
-use super::verdict::{self, Change, Harm};
+use super::verdict;
+use super::verdict::change::Change;
+use super::verdict::finding::Harm;
 use crate::rollout::fleet::Fleet;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Accepted, Phase};

@@ -7,7 +7,7 @@ use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::traffic::LuaError;
 
-use crate::rollout::PlanningRound;
+use crate::rollout::round::PlanningRound;
 use crate::state::model::ClusterState;
 use crate::state::operation::OperationKind;
 

@@ -20,8 +20,10 @@ use kctl_shared::timeline::{History, JUST_BEFORE_MS};
 use kctl_shared::traffic::{LuaError, TrafficReport};
 
 use super::judged_node::JudgedNode;
+use super::verdict::change::Change;
+use super::verdict::finding::{self, Certainty, Finding, Harm, Patience};
 use super::verdict::routes::{NodeRoutes, RouteChange, convert_to_node_time, judge_routes};
-use super::verdict::{self, Certainty, Change, Finding, Harm, Patience};
+use super::verdict::{self};
 use super::{lua_errors, reverts};
 use crate::rollout::fleet::Fleet;
 use crate::state::model::ClusterState;
@@ -179,7 +181,7 @@ impl<'a> NodeTraffic<'a> {
         } else {
             findings.extend(on_routes);
         }
-        verdict::sort_findings(&mut findings);
+        finding::sort_findings(&mut findings);
         JudgedNode {
             traffic: *self,
             routes: self.select_routes(key),

@@ -19,11 +19,12 @@ use kctl_shared::traffic::WATCH_MS;
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
+use super::verdict::finding::{Certainty, Finding, Harm};
 use super::verdict::routes::MIN_ROUTE_ANSWERS;
-use super::verdict::{Certainty, Finding, Harm};
 use super::watch::{PeerCandidates, WatchLength};
 use crate::rollout::fleet::Fleet;
-use crate::rollout::{PlanningRound, route_watches};
+use crate::rollout::round::PlanningRound;
+use crate::rollout::route_watches;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 

@@ -19,9 +19,11 @@ use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
-use super::verdict::{Finding, Harm};
+use super::verdict::finding::{Finding, Harm};
 use super::watch::{BRIEF_WATCH_MS, WatchLength};
-use crate::rollout::{PlanningRound, WaitingOn, route_watches, runbook};
+use crate::rollout::round::PlanningRound;
+use crate::rollout::waiting::WaitingOn;
+use crate::rollout::{route_watches, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};

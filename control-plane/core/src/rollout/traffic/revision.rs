@@ -22,11 +22,14 @@ use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
 use super::summary;
-use super::verdict::{self, Change, Finding, Harm};
+use super::verdict::change::Change;
+use super::verdict::finding::{self, Finding, Harm};
+use super::verdict::{self};
 use super::watch::{BRIEF_WATCH_MS, WatchLength};
 use crate::rollout::fleet::{Fleet, Liveness};
-use crate::rollout::served::check_propagation;
-use crate::rollout::{WaitingOn, database, route_watches};
+use crate::rollout::propagation::check_propagation;
+use crate::rollout::waiting::WaitingOn;
+use crate::rollout::{database, route_watches};
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
@@ -151,7 +154,7 @@ impl<'a> OpenWatch<'a> {
 
         // Clear harm needs no further evidence.
         let findings = &mut judged.findings;
-        verdict::sort_findings(findings);
+        finding::sort_findings(findings);
         findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
         judged
     }

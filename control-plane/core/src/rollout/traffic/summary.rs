@@ -22,9 +22,10 @@ use super::judged_node::JudgedNode;
 use super::node_traffic::NodeTraffic;
 use super::release::{ChangedNode, ReleaseTraffic};
 use super::removal;
-use super::verdict::Harm;
+use super::verdict::finding::Harm;
 use crate::rollout::fleet::Fleet;
-use crate::rollout::{PlanningRound, older_releases};
+use crate::rollout::older_releases;
+use crate::rollout::round::PlanningRound;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Step, StepKind};
 use measurements::{
@@ -36,10 +37,6 @@ use routes::RouteCoverage;
 const NO_LUA_ERRORS: &str = "no Lua errors";
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
 pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
-
-/// Stands between a step's own summary and the sentence. Below feature level 5, members find the
-/// sentence by it, so it must not change.
-pub const SEPARATOR: &str = "; traffic: ";
 
 /// The sentence of the operation's latest wave; empty before the first one.
 pub fn latest(operation: &Operation) -> &str {

@@ -26,12 +26,14 @@ use kctl_shared::spec::{Failure, KongState, NodeStatus};
 use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
 
 use super::release::ReleaseTraffic;
-use super::verdict::Harm;
+use super::verdict::finding::Harm;
 use super::watch::{WatchLength, WatchProgress};
 use super::{lua_errors, removal};
 use crate::rollout::batch::waiting_on_batch;
 use crate::rollout::fleet::Liveness;
-use crate::rollout::{PlanningRound, WaitingOn, older_releases, on_failure};
+use crate::rollout::round::PlanningRound;
+use crate::rollout::waiting::WaitingOn;
+use crate::rollout::{older_releases, on_failure};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{

@@ -423,3 +423,7 @@ impl Operation {
             .any(|step| step.kind == StepKind::Purge && step.started_at.is_some())
     }
 }
+
+/// Stands in [`Step::summary`] before the sentence about what was checked on traffic. Below feature
+/// level 5, members find the sentence by it, so it must not change.
+pub const TRAFFIC_SEPARATOR: &str = "; traffic: ";

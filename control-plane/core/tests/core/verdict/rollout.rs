@@ -1,7 +1,9 @@
 //! Draws the nodes' traffic from a [`Scenario`], and runs a rollout on it by the leader's rules.
 
+use kctl_core::rollout::traffic::verdict::change::Change;
+use kctl_core::rollout::traffic::verdict::finding::Finding;
+use kctl_core::rollout::traffic::verdict::judge;
 use kctl_core::rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
-use kctl_core::rollout::traffic::verdict::{Change, Finding, judge};
 use kctl_core::rollout::traffic::watch::{PeerCandidates, RouteWatch, WatchLength, WatchProgress};
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::time::Timestamp;

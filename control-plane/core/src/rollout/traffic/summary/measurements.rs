@@ -16,7 +16,8 @@ use kctl_shared::traffic::TrafficReport;
 use super::routes::{RouteCoverage, is_worth_reporting};
 use crate::rollout::traffic::judged_node::JudgedNode;
 use crate::rollout::traffic::later;
-use crate::rollout::traffic::verdict::{self, Harm, MIN_BASELINE_ANSWERS};
+use crate::rollout::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
+use crate::rollout::traffic::verdict::finding::Harm;
 
 /// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
 pub(super) fn describe_measurements(
@@ -92,7 +93,7 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
     if since.requests == 0 {
         return Vec::new();
     }
-    let baseline = verdict::measure_baseline(node.traffic.history, node.changed_at);
+    let baseline = change::measure_baseline(node.traffic.history, node.changed_at);
 
     let mut gaps = Vec::new();
     if since.outage_ms > 0 {

@@ -12,8 +12,8 @@ use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_shared::statistics::{Share, Significance};
 
 use crate::rollout::traffic::judged_node::JudgedNode;
+use crate::rollout::traffic::verdict::finding::{Finding, Harm};
 use crate::rollout::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes};
-use crate::rollout::traffic::verdict::{Finding, Harm};
 use crate::state::model::ClusterState;
 
 /// The figures of all nodes that count by route.

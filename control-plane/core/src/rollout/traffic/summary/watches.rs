@@ -18,8 +18,8 @@ use super::measurements::{
 };
 use super::routes::RouteCoverage;
 use super::{NO_LUA_ERRORS, OLDER_MEMBER, UNCHECKED, describe_all_requests};
-use crate::rollout::PlanningRound;
 use crate::rollout::fleet::Liveness;
+use crate::rollout::round::PlanningRound;
 use crate::rollout::traffic::judged_node::JudgedNode;
 use crate::rollout::traffic::release::ReleaseTraffic;
 use crate::rollout::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};

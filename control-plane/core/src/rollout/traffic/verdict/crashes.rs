@@ -7,7 +7,8 @@
 use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
 
-use super::{Certainty, Change, Finding, Harm, Patience, measure_baseline, measure_just_before};
+use super::change::{Change, measure_baseline, measure_just_before};
+use super::finding::{Certainty, Finding, Harm, Patience};
 
 /// Crashes must exceed those of the baseline, and those of the peers, by this factor.
 const CRASH_FACTOR: u64 = 4;

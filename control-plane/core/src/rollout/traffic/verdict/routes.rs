@@ -21,10 +21,13 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
 
-use super::{Change, Finding, Harm, has_success_rate_risen, measure_baseline, shares};
+use super::change::{Change, measure_baseline};
+use super::finding::{Finding, Harm};
+use super::{has_success_rate_risen, shares};
 use past::Stretch;
-pub use rise::{DRASTIC, MIN_ROUTE_ANSWERS};
 use symptom::Symptom;
+
+pub use rise::{DRASTIC, MIN_ROUTE_ANSWERS};
 
 /// The verdict of a whole node is calibrated for requests that come at least this often.
 const MAX_MEAN_PAUSE_MS: u64 = 250;

@@ -22,14 +22,16 @@ mod windows;
 use kctl_shared::evidence::format_latency;
 use kctl_shared::timeline::Counts;
 
-use super::{Certainty, Change, Finding, Harm, Patience};
+use super::change::Change;
+use super::finding::{Certainty, Finding, Harm, Patience};
 use baseline::Baseline;
-pub(super) use baseline::find_slow_limit_ms;
-pub use estimate::estimate_latency_ms;
 use peers::{LatencyRise, find_largest_peer_rise, is_hanging_alone};
 use windows::{
     WINDOW_MS, has_warm_window, is_lastingly_slow, is_slow_now, measure_last_since_change,
 };
+
+pub(super) use baseline::find_slow_limit_ms;
+pub use estimate::estimate_latency_ms;
 
 /// Takes the steps that the top of this file lists. Returns `None` if requests are not slower.
 pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {

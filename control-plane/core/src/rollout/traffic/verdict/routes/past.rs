@@ -11,7 +11,7 @@ use kctl_shared::time::Timestamp;
 
 use super::symptom::Symptom;
 use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject, find_middle};
-use crate::rollout::traffic::verdict::BASELINE_MS;
+use crate::rollout::traffic::verdict::change::BASELINE_MS;
 
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
 const SUFFICIENT_ANSWERS: u64 = 100;

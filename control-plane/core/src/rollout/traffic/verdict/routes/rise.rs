@@ -18,9 +18,9 @@ use super::fisher::find_chance;
 use super::past::{self, Stretch};
 use super::symptom::Symptom;
 use super::{NodeRoutes, RouteChange, Subject};
+use crate::rollout::traffic::verdict::finding::{Certainty, Finding, Patience};
 use crate::rollout::traffic::verdict::shares::{FADING_DIVISOR, RECENT_WINDOW_MS};
 use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
-use crate::rollout::traffic::verdict::{Certainty, Finding, Patience};
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;

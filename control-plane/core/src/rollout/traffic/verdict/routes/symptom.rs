@@ -4,7 +4,7 @@ use kctl_shared::evidence::format_latency;
 use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
 use kctl_shared::statistics::Share;
 
-use crate::rollout::traffic::verdict::Harm;
+use crate::rollout::traffic::verdict::finding::Harm;
 use crate::rollout::traffic::verdict::shares::describe_rise;
 use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
 

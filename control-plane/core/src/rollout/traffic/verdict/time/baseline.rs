@@ -17,7 +17,7 @@ use super::estimate::{
     worker_wait_ms,
 };
 use super::windows::WINDOW_MS;
-use crate::rollout::traffic::verdict::{Change, measure_baseline, measure_just_before};
+use crate::rollout::traffic::verdict::change::{Change, measure_baseline, measure_just_before};
 
 /// Fewer requests give no latency to compare with.
 pub(super) const MIN_BASELINE_REQUESTS: u64 = 3;

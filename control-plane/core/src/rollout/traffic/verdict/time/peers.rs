@@ -10,7 +10,7 @@ use kctl_shared::timeline::History;
 use super::baseline::{Baseline, LongLivedConnections, MIN_BASELINE_REQUESTS, SLOWDOWN_FACTOR};
 use super::estimate::{find_lowest_reading, is_measured, latency_ms};
 use super::windows::{WINDOW_MS, measure_previous_window};
-use crate::rollout::traffic::verdict::{Change, measure_baseline};
+use crate::rollout::traffic::verdict::change::{Change, measure_baseline};
 
 /// A peer explains the slowness if its latency rose by this part of the rise on the changed node.
 const SHARED_PART_OF_RISE: f64 = 0.2;

@@ -18,7 +18,7 @@
 use kctl_shared::timeline::{Counts, History};
 
 use super::baseline::{Baseline, SLOWDOWN_FACTOR};
-use crate::rollout::traffic::verdict::Change;
+use crate::rollout::traffic::verdict::change::Change;
 
 /// Caches fill during this time after a change.
 const WARM_UP_MS: u64 = 1_000;

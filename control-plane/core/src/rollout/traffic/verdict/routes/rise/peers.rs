@@ -5,7 +5,7 @@ use kctl_shared::statistics::Significance;
 use kctl_shared::time::Timestamp;
 
 use super::{Evidence, JUDGEMENTS};
-use crate::rollout::traffic::verdict::Harm;
+use crate::rollout::traffic::verdict::finding::Harm;
 use crate::rollout::traffic::verdict::routes::NodeRoutes;
 use crate::rollout::traffic::verdict::routes::fisher::find_chance;
 use crate::rollout::traffic::verdict::shares::{self, PEER_GRACE_MS};

@@ -1,0 +1,113 @@
+//! Says what a node must report to be verified in each kind of step.
+//!
+//! A node's *answer* is the status of the plugin that its agent reports for the step. An answer that
+//! shows what the step requires is a *proof*.
+
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{PluginStatus, ReleaseRef, Stage};
+
+use super::round::PlanningRound;
+use crate::state::model::Target;
+use crate::state::operation::{Step, StepKind};
+
+/// What a node has to prove in a step. It is the same for all nodes of the step, so it is made
+/// once.
+pub(crate) struct RequiredProof<'a> {
+    kind: StepKind,
+    release: Option<ReleaseRef>,
+    /// The release that nodes had before the operation, and which nodes had it.
+    before: Option<(ReleaseRef, &'a Target)>,
+}
+
+impl<'a> RequiredProof<'a> {
+    pub fn of(round: &PlanningRound<'a>, step: &Step) -> Self {
+        let state = round.state;
+        let operation = round.operation;
+        let release = state.release_ref(operation.subject_release());
+        let before = state
+            .plugin(&operation.group, &operation.plugin)
+            .and_then(|plugin| {
+                Some((
+                    state.release_ref(operation.former_release()?)?,
+                    &plugin.target,
+                ))
+            });
+        Self {
+            kind: step.kind,
+            release,
+            before,
+        }
+    }
+
+    /// Whether the node's answer shows what the step requires.
+    pub fn is_given(&self, node: &NodeId, answer: &PluginStatus) -> bool {
+        let release = self.release.as_ref();
+        match self.kind {
+            // An install places the files, tests them, and loads them.
+            StepKind::Stage => release.is_some_and(|release| is_staged(answer, release)),
+            StepKind::Preflight => release.is_some_and(|release| is_preflighted(answer, release)),
+            StepKind::Enable => release.is_some_and(|release| is_loaded(answer, release)),
+            // A removal unloads the plugin, and deletes its files.
+            StepKind::Disable => is_unloaded(answer),
+            StepKind::Purge => is_purged(answer),
+            // A rollback loads what the node had before, and deletes the new files.
+            StepKind::Restore => match self.former_release(node) {
+                Some(former) => is_loaded(answer, former),
+                None => is_unloaded(answer) || is_foreign(answer),
+            },
+            StepKind::Unstage => match self.former_release(node) {
+                Some(former) => is_staged(answer, former) && answer.staged.len() == 1,
+                None => is_purged(answer),
+            },
+            // These steps delete or re-create the plugin's configurations in Kong. They have no
+            // nodes.
+            StepKind::Detach | StepKind::Attach => false,
+        }
+    }
+
+    fn former_release(&self, node: &NodeId) -> Option<&ReleaseRef> {
+        let (release, target) = self.before.as_ref()?;
+        target.includes(node).then_some(release)
+    }
+}
+
+fn is_staged(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer
+        .staged
+        .iter()
+        .any(|staged| staged.is_same_as(release))
+}
+
+fn is_preflighted(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer
+        .preflighted
+        .as_ref()
+        .is_some_and(|checked| checked.is_same_as(release))
+}
+
+fn is_loaded(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer.stage == Stage::Enabled
+        && answer
+            .loaded
+            .as_ref()
+            .is_some_and(|loaded| loaded.is_same_as(release))
+}
+
+fn is_unloaded(answer: &PluginStatus) -> bool {
+    answer.stage < Stage::Enabled && answer.loaded.is_none()
+}
+
+/// Whether none of kctl's files is left. A node that joined with its own plugin of that name keeps
+/// it, and the plugin is reported as found there.
+fn is_purged(answer: &PluginStatus) -> bool {
+    answer.staged.is_empty() && (answer.stage == Stage::Absent || is_foreign(answer))
+}
+
+/// Whether other people put the plugin on the node, so that its files are not kctl's.
+pub(super) fn is_foreign(plugin: &PluginStatus) -> bool {
+    plugin
+        .failure
+        .as_ref()
+        .is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
+}

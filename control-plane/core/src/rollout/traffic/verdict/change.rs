@@ -1,0 +1,94 @@
+//! The input of a verdict on traffic: a change on one node, and its *baseline*, the node's traffic
+//! in the minute before it.
+
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
+
+use super::shares;
+
+/// How far back a baseline reaches.
+pub(super) const BASELINE_MS: u64 = 60_000;
+
+/// A baseline with this many requests need not reach across an earlier reload or earlier trouble.
+const SUFFICIENT_BASELINE_REQUESTS: u64 = 20;
+
+/// Earlier trouble counts as over after this long without it.
+const RECOVERY_MS: u64 = 10_000;
+
+/// Fewer answers than this are too few to compare with.
+pub const MIN_BASELINE_ANSWERS: u64 = 5;
+
+/// A change on one node, and the traffic to judge it by.
+#[derive(Clone, Copy, Debug)]
+pub struct Change<'a> {
+    /// The traffic of the changed node.
+    pub node: History<'a>,
+    /// When the change happened. The baseline ends here.
+    pub at: Timestamp,
+    /// From when answers count as the change's; not before `at`.
+    pub from: Timestamp,
+    /// The traffic of nodes that did not get the change at that time.
+    pub peers: &'a [History<'a>],
+}
+
+impl<'a> Change<'a> {
+    /// The node's history up to the time that all peers have reported on. Only this part can make a
+    /// finding clear: a peer's next report may show that it has the same trouble.
+    pub(super) fn comparable_history(&self) -> History<'a> {
+        let peer_ends = self.peers.iter().map(|peer| peer.until);
+        let common_end = peer_ends.fold(self.node.until, Timestamp::min);
+        self.node.up_to(common_end)
+    }
+}
+
+/// Sums up the minute before `at`, from its first request on.
+///
+/// The loop adds the timeline's slices from the newest to the oldest. Once it has enough requests,
+/// it stops early at a reload, or at a period of errors (*trouble*) from which the node had
+/// recovered. Such errors would raise the baseline, and so hide a change that causes as many.
+pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
+    let mut newer_slices = Counts::default();
+    // Unlike `newer_slices`, this lacks the idle time before the first request, which would lower
+    // rates.
+    let mut baseline = Counts::default();
+    let mut has_recent_trouble = false;
+
+    for (_, slice) in node.up_to(at).spans() {
+        // A slice is troubled if the time after it, summed up in `newer_slices`, went clearly
+        // better.
+        let is_trouble = newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS
+            && shares::is_more_successful(newer_slices, slice.counts);
+        // The newest troubled slice decides. If it is recent, the node had not recovered, and all
+        // of its trouble belongs to the baseline.
+        if is_trouble && !has_recent_trouble {
+            let had_recovered = newer_slices.ms >= RECOVERY_MS;
+            if had_recovered {
+                break;
+            }
+            has_recent_trouble = true;
+        }
+
+        // No request is counted during an outage of the database, so the minute reaches across it.
+        newer_slices += Counts {
+            ms: slice.counts.ms.saturating_sub(slice.counts.outage_ms),
+            outage_ms: 0,
+            ..slice.counts
+        };
+        if slice.counts.requests + slice.counts.crashes > 0 {
+            baseline = newer_slices;
+        }
+
+        let ends_at_reload =
+            slice.is_reload && newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS;
+        if newer_slices.ms >= BASELINE_MS || ends_at_reload {
+            break;
+        }
+    }
+    baseline
+}
+
+/// Sums up the last seconds before `at`. Trouble that began in them hardly shows in the mean of a
+/// whole minute, yet the change did not cause it.
+pub(super) fn measure_just_before(node: History<'_>, at: Timestamp) -> Counts {
+    node.up_to(at).last(JUST_BEFORE_MS)
+}

@@ -1,0 +1,89 @@
+//! The result of a verdict on traffic: which harm was seen, and how certain it is that the change
+//! caused it.
+
+use std::cmp::Reverse;
+
+use kctl_shared::codes::Code;
+
+/// The kinds of harm, gravest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    /// Workers end abnormally.
+    Crashes,
+    /// Uncaught errors that a plugin did not have before. Timelines do not name plugins, so this
+    /// finding comes from `NodeTraffic`, not from [`super::judge`].
+    Throws,
+    /// More 5xx, and Kong's logs do not attribute them to upstreams.
+    ServerErrors,
+    /// More 5xx from upstreams. A plugin causes them too if it sets a wrong target.
+    UpstreamErrors,
+    /// More 4xx in place of successes.
+    Rejections,
+    /// Successes in place of a route's steady 401s and 403s.
+    Admissions,
+    /// Requests take much longer, or get no answer.
+    Slowness,
+}
+
+impl Harm {
+    pub fn code(self) -> Code {
+        match self {
+            Self::Crashes => Code::WORKERS_CRASH,
+            Self::Throws => Code::PLUGIN_THROWS,
+            Self::ServerErrors | Self::UpstreamErrors => Code::ERRORS_ROSE,
+            Self::Rejections => Code::REJECTIONS_ROSE,
+            Self::Admissions => Code::DENIALS_VANISHED,
+            Self::Slowness => Code::REQUESTS_SLOW,
+        }
+    }
+}
+
+/// How strongly the evidence points at the change, weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Certainty {
+    /// Clients are served worse, but something else explains it.
+    Explained,
+    /// It takes more requests or more time to tell. The node is then watched for longer.
+    Suspected,
+    /// The change did it. Only such a finding can stop a change.
+    Clear,
+}
+
+/// For how long a suspicion extends a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patience {
+    /// Up to [`kctl_shared::traffic::WATCH_MS`].
+    OfNode,
+    /// Up to [`kctl_shared::routes::ROUTE_WATCH_MS`], because a route may have few requests.
+    OfRoute,
+}
+
+/// One way in which clients are served worse.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub harm: Harm,
+    pub certainty: Certainty,
+    pub patience: Patience,
+    /// A sentence for people, with the figures from before and after the change.
+    pub figures: String,
+}
+
+impl Finding {
+    pub fn is_clear(&self) -> bool {
+        self.certainty == Certainty::Clear
+    }
+
+    pub fn is_suspected(&self) -> bool {
+        self.certainty == Certainty::Suspected
+    }
+
+    /// Whether it takes more requests on a route to tell.
+    pub fn awaits_route(&self) -> bool {
+        self.is_suspected() && self.patience == Patience::OfRoute
+    }
+}
+
+/// Puts the gravest harm first, and of each harm the most certain finding.
+pub fn sort_findings(findings: &mut [Finding]) {
+    findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
+}

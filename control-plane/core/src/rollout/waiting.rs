@@ -1,0 +1,31 @@
+//! The reasons why an operation does not move. Users see them in its status.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::time::Timestamp;
+
+/// Why an operation does not move at the moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitingOn {
+    /// The node that the operation waits for. `None`: it waits for the control plane, or for time
+    /// to pass.
+    pub node: Option<NodeId>,
+    pub reason: Code,
+    pub message: String,
+    pub since: Timestamp,
+}
+
+/// Why each live operation does not move.
+pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
+
+/// The reason that a person gave, in parentheses; empty if there is none.
+pub(crate) fn format_reason(reason: &str) -> String {
+    if reason.is_empty() {
+        String::new()
+    } else {
+        format!(" ({reason})")
+    }
+}

@@ -24,8 +24,9 @@ pub mod request;
 mod undo;
 
 use kctl_core::state::installed::InstalledRelease;
-use kctl_core::state::model::{ClusterState, Target};
+use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
+use kctl_core::state::target::Target;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

@@ -1,7 +1,8 @@
 //! Parses and validates the fields that many API requests share: names, targets, ids and reasons.
 
 use kctl_core::state::grouping;
-use kctl_core::state::model::{ClusterState, Target};
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::target::Target;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;

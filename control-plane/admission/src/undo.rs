@@ -272,8 +272,8 @@ fn add_attach_step(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_core::state::model::Target;
     use kctl_core::state::operation::OperationKind;
+    use kctl_core::state::target::Target;
     use kctl_shared::digest::Digest;
     use kctl_shared::operation_id::OperationId;
 

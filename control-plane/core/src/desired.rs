@@ -26,7 +26,6 @@ use kctl_shared::spec::{
 };
 
 use crate::state::configs::suspended_plugins;
-use crate::state::ephemeral::{self, EphemeralAgent};
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{
     Accepted, EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
@@ -90,24 +89,6 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         spec.task = leftovers::scan_task(state, &record.group, group, node);
     }
     spec
-}
-
-/// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
-pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
-    let is_registered = state
-        .nodes
-        .get(node)
-        .is_some_and(|record| record.nonce == agent.start.nonce && record.silent_since().is_none());
-    if is_registered {
-        return node_spec(state, node);
-    }
-
-    // Leave out the tasks: another agent may still work on them under the same node name.
-    NodeSpec {
-        task: None,
-        configs: None,
-        ..node_spec(&ephemeral::simulate_arrival(state, node, agent), node)
-    }
 }
 
 /// Makes a leaving node remove everything that kctl put there. If it is an applier, it keeps its

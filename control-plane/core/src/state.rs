@@ -24,6 +24,7 @@ pub mod maintenance;
 pub mod members;
 pub mod pruning;
 pub mod rejections;
+mod rollback;
 pub mod sealing;
 pub mod stored;
 
@@ -53,7 +54,7 @@ pub use model::{ClusterState, SealingKey};
 pub use pin::ensure_not_pinned;
 pub use registration::plan_registration;
 pub use restored::restore_from_backup;
-pub use stored::{command, model, operation, window};
+pub use stored::{command, model, operation, target, window};
 
 /// Applies one committed command. All guards are checked here, not only before proposing: if the
 /// state has changed in between, the command is rejected.

@@ -1,7 +1,8 @@
 //! The view of a plugin in a group: its release, and how many of its nodes run it.
 
-use kctl_core::state::model::{Plugin, RockOrigin, Target};
+use kctl_core::state::model::{Plugin, RockOrigin};
 use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::target::Target;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;

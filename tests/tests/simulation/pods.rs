@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_agent_core::ledger_state::LedgerState;
-use kctl_core::desired::{boot_spec, node_spec};
+use kctl_core::desired::node_spec;
 use kctl_core::state::churn::Departure;
-use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
 use kctl_core::state::maintenance::known_since;
 use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::name::NodeId;

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use kctl_core::rollout::runbook;
 use kctl_core::state::history::last_removal_with_entities;
-use kctl_core::state::model::{Release, Target};
+use kctl_core::state::model::Release;
 use kctl_core::state::operation::{
     Intervention, Interventions, Operation, OperationKind, Phase, Policy, RequestKey, Step,
     StepKind,
 };
+use kctl_core::state::target::Target;
 use kctl_core::state::{ClusterState, Command};
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;

@@ -25,7 +25,8 @@ use crate::state::churn::{self, Departure};
 use crate::state::command::Command;
 use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, find_unwanted_plugins};
 use crate::state::maintenance::known_since;
-use crate::state::model::{ClusterState, Node, NodeFacts, Target};
+use crate::state::model::{ClusterState, Node, NodeFacts};
+use crate::state::target::Target;
 
 /// How many nodes may vanish in a wave in addition to `max_failures`. A single loss is often
 /// unrelated to the release.

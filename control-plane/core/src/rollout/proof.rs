@@ -8,8 +8,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{PluginStatus, ReleaseRef, Stage};
 
 use super::round::PlanningRound;
-use crate::state::model::Target;
 use crate::state::operation::{Step, StepKind};
+use crate::state::target::Target;
 
 /// What a node has to prove in a step. It is the same for all nodes of the step, so it is made
 /// once.

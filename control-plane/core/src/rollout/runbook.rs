@@ -20,8 +20,9 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 
 use super::waves;
-use crate::state::model::{ClusterState, Target, has_admin_api};
+use crate::state::model::{ClusterState, has_admin_api};
 use crate::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
+use crate::state::target::Target;
 
 /// The wave number of a step that does not run in waves. Waves count from 1.
 const NO_WAVE: u32 = 0;

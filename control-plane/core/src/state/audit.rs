@@ -28,6 +28,8 @@ use super::access::AccessChange;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
 use super::operation::{Operation, Verdict};
+use super::stored::audit::join_with_commas;
+
 pub use super::stored::audit::Audit;
 
 /// How many of the newest records the state keeps.
@@ -134,14 +136,6 @@ fn operation_subject(operation: &OperationId) -> Subject {
         operation: operation.to_string(),
         ..Subject::default()
     }
-}
-
-pub(super) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
-    items
-        .into_iter()
-        .map(|item| item.to_string())
-        .collect::<Vec<_>>()
-        .join(", ")
 }
 
 /// Drafts the records that `command` gets if it is accepted. `state` is the state before the

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::spec::Grant;
+use kctl_shared::spec::{Grant, NodeSpec};
 
 use super::churn::{self, Departure};
 use super::command::{Event, LogStamp, Rejection};
@@ -33,8 +33,9 @@ use super::model::{ClusterState, Ephemeral, NodeFacts};
 use super::operation::{OperationKind, StepKind};
 use super::registration;
 use super::rejections::outdated;
-pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::desired::node_spec;
+
+pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 
 /// Applies the command `ChangeEphemeral`.
 pub(super) fn change(
@@ -227,11 +228,7 @@ fn is_being_removed(
 
 /// Returns a partial copy of the state in which the agent has arrived. `boot_spec` uses it to
 /// compute the spec of a node that is not registered yet.
-pub(crate) fn simulate_arrival(
-    state: &ClusterState,
-    node: &NodeId,
-    agent: EphemeralAgent,
-) -> ClusterState {
+fn simulate_arrival(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> ClusterState {
     let mut copy = copy_excerpt(state, node, &agent.group);
     let at = LogStamp {
         index: state.generation,
@@ -288,5 +285,23 @@ fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> Clust
         releases,
         nodes,
         ..ClusterState::default()
+    }
+}
+
+/// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
+pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
+    let is_registered = state
+        .nodes
+        .get(node)
+        .is_some_and(|record| record.nonce == agent.start.nonce && record.silent_since().is_none());
+    if is_registered {
+        return node_spec(state, node);
+    }
+
+    // Leave out the tasks: another agent may still work on them under the same node name.
+    NodeSpec {
+        task: None,
+        configs: None,
+        ..node_spec(&simulate_arrival(state, node, agent), node)
     }
 }

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use kctl_shared::name::NodeId;
 
 use super::lifecycle;
-use super::model::{ClusterState, Node, Target};
+use super::model::{ClusterState, Node};
 use super::operation::Step;
+use super::target::Target;
 
 /// Makes `steps` share node names with `nodes`, and equal entries with each other.
 pub(super) fn intern_steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {

@@ -18,9 +18,6 @@ use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Purpose;
 
-pub(super) use abort::{RollbackCause, roll_back};
-pub use excuse::suggest_excuse;
-
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};
 use super::operation::{
@@ -29,6 +26,8 @@ use super::operation::{
 };
 use super::progress::{operation_at_step, operation_mut};
 use super::rejections::{id_reused, outdated};
+
+pub use excuse::suggest_excuse;
 
 /// Applies a person's intervention, and notes it in the operation.
 pub(super) fn intervene(
@@ -213,13 +212,4 @@ fn forget_vanished_nodes(operation: &mut Operation) {
     if let Some(churn) = &mut operation.churn {
         churn.vanished.clear();
     }
-}
-
-fn ensure_not_rolling_back(operation: &Operation) -> Result<(), Rejection> {
-    if operation.phase == Phase::RollingBack {
-        let message = format!("operation {} is already rolling back", operation.id);
-        return Err(Rejection::new(Code::OPERATION_ROLLING_BACK, message)
-            .hint(format!("kctl operation status {} -w", operation.id)));
-    }
-    Ok(())
 }

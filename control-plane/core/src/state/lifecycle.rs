@@ -23,11 +23,10 @@ use kctl_shared::version;
 
 use super::churn::{self, Churn};
 use super::command::{Event, LogStamp, Rejection};
-use super::model::{
-    ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord, Target,
-};
+use super::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use super::rejections::{id_reused, locked, not_installed, outdated};
+use super::target::Target;
 use super::{
     catalogue, configs, grouping, history, interning, leftovers, maintenance, pin, progress,
     step_nodes,

@@ -14,9 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 
-use super::audit::{AuditDraft, CONTROL_PLANE, join_with_commas};
+use super::audit::{AuditDraft, CONTROL_PLANE};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
+use super::stored::audit::join_with_commas;
+
 pub use super::stored::members::{Member, MemberAddress, MemberState};
 
 /// Most members at once, including those that are joining or leaving: five, and two more while

@@ -21,15 +21,14 @@ use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 
-use super::batch;
 use super::command::{Command, Event, LogStamp, Rejection};
-use super::intervene::{self, RollbackCause};
 use super::model::ClusterState;
 use super::operation::{
     Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict,
 };
 use super::rejections::outdated;
-use super::{churn, configs, entities, fence, interning, maintenance, step_nodes};
+use super::rollback::{self, RollbackCause};
+use super::{batch, churn, configs, entities, fence, interning, maintenance, step_nodes};
 
 pub(super) fn superseded(id: &OperationId, why: &str) -> Rejection {
     outdated(format!("operation {id}: {why}"))
@@ -408,7 +407,7 @@ pub(super) fn reroute(
         && let Some(error) = &error
         && let Some(cause) = find_abort_like_cause(state, operation)
     {
-        return intervene::roll_back(state, at, id, from, error.clone(), cause, steps);
+        return rollback::roll_back(state, at, id, from, error.clone(), cause, steps);
     }
 
     if !can_continue_with(operation, phase, &steps) {

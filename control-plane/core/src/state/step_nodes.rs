@@ -16,10 +16,9 @@ use std::sync::Arc;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 
-use super::model::{
-    Node, Target, has_admin_api, has_node_with_admin_api, has_node_without_admin_api,
-};
+use super::model::{Node, has_admin_api, has_node_with_admin_api, has_node_without_admin_api};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use super::target::Target;
 
 /// Adds a node that joins during an operation to the last open step of each kind in
 /// [`steps_to_join`].

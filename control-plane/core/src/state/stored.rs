@@ -37,4 +37,5 @@ pub mod model;
 pub mod operation;
 pub mod sealing;
 mod snapshot;
+pub mod target;
 pub mod window;

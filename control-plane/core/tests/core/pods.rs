@@ -17,10 +17,11 @@ use kctl_core::rollout::waiting::WaitingOn;
 use kctl_core::rollout::{plan, runbook};
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use kctl_core::state::model::{NodeFacts, Target};
+use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::{
     Intervention, Operation, OperationKind, Policy, RequestKey, Step,
 };
+use kctl_core::state::target::Target;
 use kctl_core::state::{
     CONTROL_PLANE, ClusterState, Command, apply_by, invariants, plan_registration,
 };

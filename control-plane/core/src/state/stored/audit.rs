@@ -29,3 +29,11 @@ impl Default for Audit {
         }
     }
 }
+
+pub(crate) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    items
+        .into_iter()
+        .map(|item| item.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
+}

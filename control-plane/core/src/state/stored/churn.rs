@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use kctl_shared::name::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::operation::Operation;
-
 /// What happened to the ephemeral nodes of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,20 +33,4 @@ pub enum Departure {
     Silent,
     /// Another start took its name.
     Replaced,
-}
-
-impl Operation {
-    pub fn has_departed(&self, node: &NodeId) -> bool {
-        self.churn
-            .as_ref()
-            .is_some_and(|churn| churn.departed.contains(node))
-    }
-
-    /// The nodes that vanished in the current wave.
-    pub fn vanished(&self) -> Vec<&NodeId> {
-        let all = self.churn.iter().flat_map(|churn| &churn.vanished);
-        all.filter(|(step, _)| *step == self.cursor)
-            .map(|(_, node)| node)
-            .collect()
-    }
 }

@@ -10,8 +10,8 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::model::Target;
 use super::operation::OperationKind;
+use super::target::Target;
 
 /// The result of a successful operation on a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

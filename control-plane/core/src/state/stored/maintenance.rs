@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use kctl_shared::spec::Grant;
 use serde::{Deserialize, Serialize};
 
+use super::audit::join_with_commas;
 use super::window::Window;
-use crate::state::audit::join_with_commas;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeChange {

@@ -28,6 +28,7 @@ use super::history::Revision;
 use super::members::Member;
 use super::operation::{Operation, Step};
 use super::sealing::Sealing;
+use super::target::Target;
 use super::window::Window;
 
 /// Ended operations that are kept for `operation list`; the oldest go first, and their request ids
@@ -200,23 +201,6 @@ pub struct Plugin {
     /// The version that the plugin is pinned to.
     #[serde(default)]
     pub pinned: Option<String>,
-}
-
-/// The nodes of a group that get a plugin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
-    /// All nodes of the group, including those that join later.
-    AllNodes,
-    Nodes(BTreeSet<NodeId>),
-}
-
-impl Target {
-    pub fn includes(&self, node: &NodeId) -> bool {
-        match self {
-            Self::AllNodes => true,
-            Self::Nodes(nodes) => nodes.contains(node),
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,7 +31,7 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::churn::Churn;
-use super::model::Target;
+use super::target::Target;
 
 pub use intervention::{
     Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, NodeFailure, OperationPause,
@@ -404,6 +404,20 @@ impl Operation {
             }
             _ => None,
         }
+    }
+
+    pub fn has_departed(&self, node: &NodeId) -> bool {
+        self.churn
+            .as_ref()
+            .is_some_and(|churn| churn.departed.contains(node))
+    }
+
+    /// The nodes that vanished in the current wave.
+    pub fn vanished(&self) -> Vec<&NodeId> {
+        let all = self.churn.iter().flat_map(|churn| &churn.vanished);
+        all.filter(|(step, _)| *step == self.cursor)
+            .map(|(_, node)| node)
+            .collect()
     }
 
     /// All nodes that any step names, except ephemeral ones that have gone.

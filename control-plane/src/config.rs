@@ -1,5 +1,7 @@
 //! Reads and validates a member's TOML configuration. `deploy/member.example.toml` is an example.
 
+pub(crate) mod webhook;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -15,7 +17,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use serde::Deserialize;
 
-use crate::webhook::{self, WebhookConfig};
+use webhook::WebhookConfig;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

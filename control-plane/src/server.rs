@@ -48,14 +48,14 @@ use crate::access::{
 };
 use crate::api::{AgentApi, Api, MAX_IMPORT_MESSAGE};
 use crate::config::Config;
-use crate::http::{self, HttpState};
+use crate::http::state::HttpState;
 use crate::membership::levels::Levels;
 use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::status_publisher::StatusPublisher;
 use crate::webhook::Webhook;
-use crate::{data_dir, orchestrator};
+use crate::{data_dir, http, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);

@@ -3,7 +3,6 @@
 //! Every member sees each event, and the leader of that moment posts it. The replicated state does
 //! not record deliveries, so an event is lost if that member dies first.
 
-mod config;
 mod delivery;
 mod event;
 mod stalls;
@@ -19,15 +18,13 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::webhook::WebhookConfig;
 use crate::metrics::WebhookCounters;
 use crate::milestones::{self, Milestone};
 use crate::status_publisher::StatusPublisher;
 use delivery::Receiver;
 use event::Event;
 use stalls::Stalls;
-
-pub use config::WebhookConfig;
-pub(crate) use config::table;
 
 /// Most events that wait for delivery.
 const QUEUE_CAPACITY: usize = 256;

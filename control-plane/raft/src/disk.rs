@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kctl_net::network::find_fault;
@@ -22,8 +22,6 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::runtime::{BlockingPoller, TimedOut};
-
-use crate::journal::Journal;
 
 /// Size of sled's page cache. It can be small, because readers use the copy in memory.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
@@ -45,35 +43,6 @@ pub trait Disk: Send + Sync + 'static {
     /// waits for the real disk.
     fn simulated_latency(&self) -> Option<Duration> {
         None
-    }
-}
-
-/// Opens a member's disks by directory.
-pub trait Disks: std::fmt::Debug + Send + Sync + 'static {
-    /// # Errors
-    /// `STORE_IN_USE`, `STORE_CORRUPT`, `STORE_UNREADABLE`.
-    fn open(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault>;
-
-    /// Opens the disk of the log. Every proposal waits for its writes.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    fn open_log(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault> {
-        self.open(path)
-    }
-}
-
-/// Uses a [`SledDisk`] for each directory, with a [`Journal`] in front of the log's.
-#[derive(Clone, Copy, Debug)]
-pub struct Sled;
-
-impl Disks for Sled {
-    fn open(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault> {
-        Ok(Arc::new(SledDisk::open(path)?))
-    }
-
-    fn open_log(&self, path: &Path) -> Result<Arc<dyn Disk>, Fault> {
-        Ok(Arc::new(Journal::open(path)?))
     }
 }
 

@@ -21,6 +21,7 @@ mod append;
 mod batch;
 mod catch_up;
 mod disk;
+mod disks;
 mod failover;
 mod introduction;
 mod journal;
@@ -63,7 +64,8 @@ use read::ReadBarrier;
 use roster::Roster;
 use types::TypeConfig;
 
-pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
+pub use disk::{Disk, DiskWrite, Record};
+pub use disks::{Disks, Sled};
 pub use leadership::Leadership;
 pub use machine::AgentUpdates;
 pub use network::PEER_TIMEOUTS;

@@ -9,7 +9,7 @@ use kctl_storage::artifacts::CachedArtifact;
 
 use super::Api;
 use crate::access::{Caller, ensure_artifact_allowed, no_caller};
-use crate::http::{Gauges, MemberReads, Readiness};
+use crate::http::state::{Gauges, MemberReads, Readiness};
 
 #[tonic::async_trait]
 impl MemberReads for Api {

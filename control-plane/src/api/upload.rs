@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::import::{PackedRelease, pack};
 use super::{Api, request};
 use crate::access::caller;
-use crate::http::MemberReads as _;
+use crate::http::state::MemberReads as _;
 
 /// Bytes of each text of an origin.
 const MAX_ORIGIN_BYTES: usize = 512;

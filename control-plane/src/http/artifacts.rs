@@ -9,7 +9,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
-use super::{Context, fault_response};
+use super::errors::fault_response;
+use super::state::Context;
 use crate::access::Caller;
 
 pub(super) async fn serve(

@@ -15,7 +15,9 @@ use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
-use super::{Context, events, fault_response};
+use super::errors::fault_response;
+use super::sse;
+use super::state::Context;
 use gauges::Scrape;
 
 #[derive(Debug, Deserialize)]
@@ -42,7 +44,7 @@ pub(super) async fn show(
         view: shared.state.views.borrow().clone(),
         member: shared.state.reads.gauges(),
         version: shared.state.version,
-        event_streams: (events::MAX_STREAMS - shared.streams.available_permits()) as u64,
+        event_streams: (sse::MAX_STREAMS - shared.streams.available_permits()) as u64,
         now: Timestamp::now(),
         per_node: selection.per_node.unwrap_or(true),
     }));

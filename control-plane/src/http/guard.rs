@@ -15,7 +15,8 @@ use axum::response::Response;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::{Context, fault_response};
+use super::errors::fault_response;
+use super::state::Context;
 
 /// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if
 /// escaping fails.

@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{NodeView, OperationView, StatusView};
 
-use super::HttpState;
+use super::state::HttpState;
 
 pub(super) fn node<'a>(view: &'a StatusView, id: &str) -> Result<&'a NodeView, Fault> {
     view.nodes.iter().find(|node| node.id == id).ok_or_else(|| {

@@ -18,9 +18,6 @@ use super::rpc::REQUEST_ID;
 use super::rpc::method::{self, BYTES, JSON, JSON_LINES, Method, Output, PACKAGE, POOL};
 use crate::access::table::{self, AccessRule};
 
-/// The hint for a request that does not have the documented form.
-pub(super) const HINT: &str = "GET /api/v1/openapi.json describes the request";
-
 const INTRODUCTION: &str = "Each `POST` calls the gRPC method of that name; a follower forwards it \
     to the leader. A field that is left out of a request has its default value. Each `GET` reads \
     the view of the answering member. A cluster without encryption needs no token. Clients must \

@@ -17,8 +17,10 @@ use kctl_shared::proto::v1::{
 };
 use serde::Deserialize;
 
+use super::errors::{self, fault_response};
 use super::rpc::Rejection;
-use super::{Context, HandlerState, fault_response, lookup, openapi};
+use super::state::{Context, HandlerState};
+use super::{lookup, openapi};
 
 /// Most ended operations in a list; older ones can be read by id.
 const MAX_ENDED_OPERATIONS: usize = 50;
@@ -73,8 +75,8 @@ async fn rejection_as_fault(response: Response) -> Response {
     let text = axum::body::to_bytes(response.into_body(), usize::MAX)
         .await
         .unwrap_or_default();
-    let fault =
-        Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text)).hint(openapi::HINT);
+    let fault = Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text))
+        .hint(errors::OPENAPI_HINT);
     fault_response(StatusCode::BAD_REQUEST, &fault)
 }
 

@@ -27,7 +27,8 @@ use tonic::{Extensions, Status};
 
 use self::codec::DynamicCodec;
 use self::method::Method;
-use super::{Context, HandlerState, HttpState, fault_response, no_such_method};
+use super::errors::{fault_response, http_status, no_such_method};
+use super::state::{Context, HandlerState, HttpState};
 use crate::access::{ConnectionPeer, MAX_ANONYMOUS_MESSAGE, Permit, Privilege};
 
 /// Largest body: the largest archive in Base64.
@@ -185,21 +186,5 @@ impl From<Status> for Rejection {
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         fault_response(self.0, &self.1)
-    }
-}
-
-pub(super) fn http_status(code: tonic::Code) -> StatusCode {
-    use tonic::Code::*;
-    match code {
-        InvalidArgument => StatusCode::BAD_REQUEST,
-        Unauthenticated => StatusCode::UNAUTHORIZED,
-        PermissionDenied => StatusCode::FORBIDDEN,
-        NotFound => StatusCode::NOT_FOUND,
-        FailedPrecondition => StatusCode::CONFLICT,
-        ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        // An older leader lacks the method.
-        Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Unavailable | DeadlineExceeded | Cancelled => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

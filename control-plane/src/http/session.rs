@@ -18,8 +18,10 @@ use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
+use super::errors::{fault_response, status_of, wants_html};
+use super::page::frame;
+use super::state::{Context, HandlerState};
 use super::viewer::{self, BrowserSession, Viewer, derive_csrf_token};
-use super::{Context, HandlerState, fault_response, page, rpc};
 use crate::access::table::{self, AccessRule};
 use crate::access::{Authorizer, Caller, ConnectionPeer, Permit};
 
@@ -169,26 +171,9 @@ fn reject(
             StatusCode::UNAUTHORIZED,
         )
     } else if is_browser {
-        page::error_page(shared, fault)
+        frame::error_page(shared, fault)
     } else {
         fault_response(status_of(fault), fault)
-    }
-}
-
-/// Whether a browser asks for a page to show, and not a script for data.
-pub(super) fn wants_html(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|value| value.to_str().ok())
-        .is_some_and(|types| types.contains("text/html"))
-}
-
-pub(super) fn status_of(fault: &Fault) -> StatusCode {
-    match fault.code.class() {
-        // The REST API answers these with 400. On the dashboard, the cause is not an invalid
-        // argument but the state of the cluster.
-        Class::General => StatusCode::CONFLICT,
-        class => rpc::http_status(class.into()),
     }
 }
 

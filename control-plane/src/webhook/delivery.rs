@@ -9,8 +9,8 @@ use kctl_shared::fault::Fault;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 
-use super::config::invalid;
 use super::event::Event;
+use crate::config::webhook::invalid;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Seconds before each retry.

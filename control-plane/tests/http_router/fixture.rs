@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use kctl_control_plane::access::Caller;
-use kctl_control_plane::http::{self, Gauges, HttpState, MemberReads, Readiness};
+use kctl_control_plane::http;
+use kctl_control_plane::http::state::{Gauges, HttpState, MemberReads, Readiness};
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;

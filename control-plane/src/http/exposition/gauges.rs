@@ -17,7 +17,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-use crate::http::Gauges;
+use crate::http::state::Gauges;
 use crate::stall;
 
 /// States that are exported even if no node has them, so that an alert can tell 0 from missing

@@ -21,16 +21,17 @@ use kctl_shared::operation_log;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use serde::Deserialize;
 
-pub(super) use self::hold::HoldAction;
-pub(super) use self::operation::OperationAction;
-pub(super) use self::plugin::PluginAction;
+use super::PageRequest;
 use super::advice::Advice;
 use super::badge::StateBadge;
 use super::evidence::Evidence;
-use super::{Content, PageRequest, static_page};
-use crate::http::fault_response;
-use crate::http::session::{status_of, wants_html};
+use super::frame::{Content, static_page};
+use crate::http::errors::{fault_response, status_of, wants_html};
 use crate::http::viewer::check_csrf_token;
+
+pub(super) use self::hold::HoldAction;
+pub(super) use self::operation::OperationAction;
+pub(super) use self::plugin::PluginAction;
 
 /// A change that the path and the query of a request describe.
 pub(super) trait Action: Sized + Send + Sync + 'static {

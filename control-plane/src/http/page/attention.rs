@@ -13,9 +13,10 @@ use kctl_shared::suggestion;
 use super::advice::{Advice, before_commands};
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
+use super::frame::{Content, clip};
 use super::paging::Paging;
 use super::request::matches_filter;
-use super::{Content, PageRequest, clip, link};
+use super::{PageRequest, link};
 
 /// Nodes that a problem names.
 const MAX_NAMED_NODES: usize = 6;

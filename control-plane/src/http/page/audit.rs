@@ -7,10 +7,11 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 
 use super::advice::Advice;
+use super::frame::{Content, clip};
 use super::moment::Moment;
 use super::paging::Paging;
 use super::request::{Parameters, matches_filter};
-use super::{Content, PageRequest, clip, link};
+use super::{PageRequest, link};
 
 const PAGE_SIZE: usize = 100;
 

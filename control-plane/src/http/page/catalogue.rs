@@ -12,7 +12,8 @@ use kctl_shared::reach::Reach;
 
 use super::advice::Advice;
 use super::badge::StateBadge;
-use super::{Content, PageRequest, link};
+use super::frame::Content;
+use super::{PageRequest, link};
 
 const SHORT_DIGEST_CHARS: usize = 12;
 

@@ -12,10 +12,11 @@ use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
 use super::code::CodeLink;
+use super::frame::clip;
 use super::moment::{Moment, format_duration, millis};
 use super::operation::phase_badge;
 use super::summary::operation_title;
-use super::{PageRequest, clip, link};
+use super::{PageRequest, link};
 use crate::metrics::error_history::{ErrorSlots, SLOT_MS};
 
 /// Number of columns, and the size of the drawing.

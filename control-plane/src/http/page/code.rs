@@ -6,7 +6,8 @@ use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
 
 use super::advice::Advice;
-use super::{Content, PageRequest, link, static_page};
+use super::frame::{Content, static_page};
+use super::{PageRequest, link};
 
 /// A code, as a link if this version can explain it.
 #[derive(Debug, Template)]

@@ -15,11 +15,12 @@ use kctl_shared::proto::v1::{
 };
 use kctl_shared::suggestion::SuggestedCommand;
 
+use super::PageRequest;
 use super::advice::Advice;
 use super::badge::StateBadge;
 use super::code::CodeLink;
+use super::frame::clip;
 use super::request::Cached;
-use super::{PageRequest, clip};
 use crate::plugin_config::parse_entry;
 
 const MAX_ROWS: usize = 50;

@@ -14,8 +14,9 @@ use kctl_storage::artifacts::outline;
 
 use super::advice::Advice;
 use super::catalogue::short_digest;
+use super::frame::{Content, clip, static_page};
 use super::request::into_message;
-use super::{Content, PageRequest, clip, link, static_page};
+use super::{PageRequest, link};
 
 /// Most lines on the page. Files after them are only named.
 const MAX_LINES: usize = 3_000;

@@ -4,11 +4,12 @@ use askama::Template;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::GroupView;
 
+use super::PageRequest;
 use super::badge::StateBadge;
+use super::frame::Content;
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::nodes::StateCounts;
-use super::{Content, PageRequest};
 
 #[derive(Template)]
 #[template(path = "groups.html")]

@@ -13,8 +13,9 @@ use kctl_shared::spec::KongState;
 use super::attention::problem_badge;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::code::CodeLink;
+use super::frame::clip;
+use super::link;
 use super::moment::Moment;
-use super::{clip, link};
 
 /// Plugins with a column of their own. One more column counts the others.
 const MAX_COLUMNS: usize = 6;

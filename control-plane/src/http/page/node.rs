@@ -15,18 +15,19 @@ use kctl_shared::proto::v1::{
 use kctl_shared::reach::state_on;
 use prost_types::Timestamp;
 
+use super::PageRequest;
 use super::advice::Advice;
 use super::attention::Attention;
 use super::badge::StateBadge;
 use super::catalogue::short_digest;
 use super::code::CodeLink;
+use super::frame::{Content, Page};
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
 use super::moment::{Moment, millis};
 use super::operation::{OperationCard, phase_badge};
 use super::request::Cached;
 use super::summary::operation_title;
-use super::{Content, Page, PageRequest};
 use crate::http::lookup;
 
 /// Newest events that the page shows.

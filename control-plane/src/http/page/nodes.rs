@@ -13,10 +13,11 @@ use kctl_shared::proto::v1::{NodeView, StatusView};
 
 use super::attention::severity_badge;
 use super::badge::{self, StateBadge, Tone, urgency};
+use super::frame::Content;
 use super::matrix::Matrix;
 use super::paging::Paging;
 use super::request::{Parameters, matches_filter};
-use super::{Content, PageRequest, link};
+use super::{PageRequest, link};
 
 const PAGE_SIZE: usize = 50;
 

@@ -11,20 +11,20 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
-use kctl_shared::operation_log;
-use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_shared::{operation_log, plural};
 
+use super::PageRequest;
 use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone};
 use super::bar::Bar;
 use super::code::CodeLink;
 use super::evidence::Evidence;
+use super::frame::clip;
 use super::link::{self, Buttons};
 use super::moment::{Moment, format_elapsed};
 use super::summary::operation_title;
-use super::{PageRequest, clip};
 
 /// Nodes that are named for each reason to wait.
 const MAX_NAMED_NODES: usize = 3;

@@ -5,12 +5,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::OperationView;
 
 use super::code::CodeLink;
+use super::frame::{Content, clip};
 use super::moment::{Moment, format_elapsed};
 use super::operation::{OperationCard, phase_badge};
 use super::paging::Paging;
 use super::request::matches_filter;
 use super::summary::operation_title;
-use super::{Content, PageRequest, clip, link};
+use super::{PageRequest, link};
 
 const PAGE_SIZE: usize = 50;
 

@@ -3,15 +3,16 @@
 use askama::Template;
 use kctl_shared::fault::Fault;
 
+use super::PageRequest;
 use super::attention::{Attention, select_problems};
 use super::catalogue::Catalogue;
+use super::frame::Content;
 use super::matrix::Matrix;
 use super::nodes::{StateCounts, sort_by_urgency};
 use super::operation::OperationCard;
 use super::operations::OperationTable;
 use super::quorum::Quorum;
 use super::summary::Summary;
-use super::{Content, PageRequest};
 
 /// How many of each the page shows. Other pages have the rest.
 const MAX_PROBLEMS: usize = 8;

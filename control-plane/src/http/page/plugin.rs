@@ -15,18 +15,19 @@ use kctl_shared::proto::v1::{
 };
 use kctl_shared::reach::{Reach, state_on};
 
+use super::PageRequest;
 use super::attention::Attention;
 use super::badge::{StateBadge, urgency};
 use super::catalogue::short_digest;
 use super::chart::Chart;
 use super::code::CodeLink;
 use super::configs::{Configs, ConfigsSource};
+use super::frame::{Content, Page};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
 use super::operations::OperationTable;
 use super::request::Cached;
-use super::{Content, Page, PageRequest};
 
 /// The newest rollouts get a chart, if they have errors.
 const MAX_CHARTS: usize = 5;

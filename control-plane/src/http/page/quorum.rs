@@ -7,10 +7,11 @@ use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
+use super::PageRequest;
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
+use super::frame::Content;
 use super::moment::Moment;
-use super::{Content, PageRequest};
 
 const NO_LEADER: &str = "The cluster accepts no changes until a majority of the voting members \
     elects a leader. Kong nodes keep running unchanged.";

@@ -24,8 +24,8 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::access::Caller;
+use crate::http::state::{HandlerState, MemberReads};
 use crate::http::viewer::{Credentials, Viewer};
-use crate::http::{HandlerState, MemberReads};
 
 /// A page waits this long for a part that comes from the leader or from Kong, and then shows the
 /// rest.

@@ -17,7 +17,7 @@ use kctl_shared::reach::Reach;
 use super::advice::before_commands;
 use super::attention::{first_nodes, severity_badge};
 use super::badge::{self, Tone};
-use super::clip;
+use super::frame::clip;
 
 #[derive(Debug)]
 pub(super) struct Summary {

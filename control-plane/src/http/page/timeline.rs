@@ -13,21 +13,21 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log::{self, Line};
-use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
-use kctl_shared::rehearsal_text;
 use kctl_shared::time::Timestamp;
+use kctl_shared::{plural, rehearsal_text};
 
 use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::bar::Bar;
 use super::code::CodeLink;
+use super::frame::Content;
 use super::moment::{Moment, format_duration, format_elapsed, millis};
 use super::operation::{OperationCard, current_step, phase_badge, verified_count};
 use super::paging::Paging;
 use super::request::matches_filter;
 use super::summary::operation_title;
-use super::{Content, PageRequest, link};
+use super::{PageRequest, link};
 use crate::http::lookup;
 
 /// Nodes that a step lists. The others are counted.

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::Rejection;
 use super::method::{JSON, Method};
-use crate::http::openapi::HINT;
+use crate::http::errors::OPENAPI_HINT;
 
 /// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
 const MAX_MESSAGES: usize = 1 << 16;
@@ -165,7 +165,7 @@ pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage)
 }
 
 fn invalid(message: String) -> Fault {
-    Fault::new(Code::INVALID_REQUEST, message).hint(HINT)
+    Fault::new(Code::INVALID_REQUEST, message).hint(OPENAPI_HINT)
 }
 
 fn unsupported(expected: &str, hint: &str) -> Rejection {

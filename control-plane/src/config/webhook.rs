@@ -42,7 +42,7 @@ pub fn table<'de, D: Deserializer<'de>>(
     }
 }
 
-pub(super) fn invalid(why: impl fmt::Display) -> Fault {
+pub(crate) fn invalid(why: impl fmt::Display) -> Fault {
     crate::config::invalid(format!("[webhook] {why}"))
 }
 
@@ -53,7 +53,7 @@ fn read_file(key: &str, path: &Path) -> Result<String, Fault> {
 }
 
 impl WebhookConfig {
-    pub(super) fn url(&self) -> Result<Url, Fault> {
+    pub(crate) fn url(&self) -> Result<Url, Fault> {
         let (key, text) = match (&self.url, &self.url_file) {
             (Some(url), None) => ("url", url.clone()),
             (None, Some(path)) => ("url_file", read_file("url_file", path)?),
@@ -71,7 +71,7 @@ impl WebhookConfig {
         })
     }
 
-    pub(super) fn headers(&self) -> Result<HeaderMap, Fault> {
+    pub(crate) fn headers(&self) -> Result<HeaderMap, Fault> {
         let Some(path) = &self.headers_file else {
             return Ok(HeaderMap::new());
         };
@@ -91,7 +91,7 @@ impl WebhookConfig {
         headers.collect()
     }
 
-    pub(super) fn stalled_after(&self) -> Result<Duration, Fault> {
+    pub(crate) fn stalled_after(&self) -> Result<Duration, Fault> {
         let Some(text) = &self.stalled_after else {
             return Ok(DEFAULT_STALLED_AFTER);
         };

@@ -1,0 +1,215 @@
+//! Wraps the main part of a page, its [`Content`], in the frame that all pages share. With `?live`,
+//! it streams only that part instead.
+
+use axum::response::IntoResponse as _;
+use std::time::Duration;
+
+use askama::Template;
+use axum::http::StatusCode;
+use axum::response::{Html, Response};
+use kctl_shared::fault::Fault;
+
+use super::advice::Advice;
+use super::code::CodeLink;
+use super::request::PageRequest;
+use crate::http::assets::Assets;
+use crate::http::errors::status_of;
+use crate::http::sse;
+use crate::http::state::HandlerState;
+use crate::http::viewer::Viewer;
+
+/// A live page is rendered again after this time at the latest, for what it shows besides the
+/// status.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The entries of the navigation: name and address.
+const SECTIONS: [(&str, &str); 7] = [
+    ("Overview", "/"),
+    ("Nodes", "/nodes"),
+    ("Plugins", "/plugins"),
+    ("Operations", "/operations"),
+    ("Groups", "/groups"),
+    ("Audit", "/audit"),
+    ("Members", "/members"),
+];
+
+/// A page that updates live. A stream keeps the value between renderings, so it can hold caches.
+pub(super) trait Page: Send + 'static {
+    fn render(
+        &mut self,
+        request: &PageRequest,
+    ) -> impl Future<Output = Result<Content, Fault>> + Send;
+}
+
+/// A page without caches is a plain function.
+impl<F: Fn(&PageRequest) -> Result<Content, Fault> + Send + 'static> Page for F {
+    async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
+        self(request)
+    }
+}
+
+/// Whether the script keeps a page up to date.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Updates {
+    Live,
+    Never,
+}
+
+/// The main part of a page.
+#[derive(Debug)]
+pub(super) struct Content {
+    /// For the browser's tab.
+    pub title: String,
+    /// What a screen reader announces when it changes.
+    pub announcement: String,
+    pub html: String,
+    pub status: StatusCode,
+}
+
+#[derive(Template)]
+#[template(path = "fault.html")]
+struct FaultBox<'a> {
+    fault: &'a Fault,
+}
+
+#[derive(Template)]
+#[template(path = "main.html")]
+struct Main<'a> {
+    /// Changes with each build of script and style; the page then reloads itself.
+    edition: String,
+    content: &'a Content,
+}
+
+#[derive(Template)]
+#[template(path = "page.html")]
+struct Frame<'a> {
+    assets: &'a Assets,
+    member: u64,
+    version: &'a str,
+    viewer: &'a Viewer,
+    sections: &'a [(&'a str, &'a str)],
+    /// Address of the current section.
+    section: &'a str,
+    is_live: bool,
+    main: Main<'a>,
+}
+
+// These templates have escaped their content already.
+impl askama::filters::HtmlSafe for Main<'_> {}
+impl askama::filters::HtmlSafe for FaultBox<'_> {}
+
+impl Content {
+    pub fn new(title: impl Into<String>, main: &impl Template) -> Self {
+        let title = title.into();
+        // Templates only format strings and numbers into memory, which does not fail.
+        Self {
+            announcement: title.clone(),
+            title,
+            html: main.render().unwrap_or_default(),
+            status: StatusCode::OK,
+        }
+    }
+
+    /// The content, or an error page for the fault.
+    fn or_error_page(rendered: Result<Self, Fault>) -> Self {
+        rendered.unwrap_or_else(|fault| Self {
+            status: status_of(&fault),
+            ..Self::new(format!("✖ {}", fault.code), &FaultBox { fault: &fault })
+        })
+    }
+
+    fn main(&self, shared: &HandlerState) -> Main<'_> {
+        Main {
+            edition: shared.assets.edition(),
+            content: self,
+        }
+    }
+
+    fn to_response(
+        &self,
+        shared: &HandlerState,
+        viewer: &Viewer,
+        path: &str,
+        updates: Updates,
+    ) -> Response {
+        // In reverse, because every path starts with the first section's `/`.
+        let section = SECTIONS
+            .iter()
+            .rev()
+            .find(|(_, address)| path.starts_with(address));
+        let frame = Frame {
+            assets: &shared.assets,
+            member: shared.state.member,
+            version: shared.state.version,
+            viewer,
+            sections: &SECTIONS,
+            section: section.map_or("", |(_, address)| address),
+            is_live: updates == Updates::Live,
+            main: self.main(shared),
+        };
+        (self.status, Html(frame.render().unwrap_or_default())).into_response()
+    }
+}
+
+/// Responds with the whole page, or with `?live` with a stream of its main part.
+pub(super) async fn show(mut request: PageRequest, mut page: impl Page) -> Response {
+    if request.query.live.is_none() {
+        let content = Content::or_error_page(page.render(&request).await);
+        return content.to_response(
+            &request.shared,
+            &request.viewer,
+            request.uri.path(),
+            Updates::Live,
+        );
+    }
+
+    let shared = request.shared.clone();
+    let views = sse::watch_views(&shared, Some(REFRESH_INTERVAL));
+    let fragments = async_stream::stream! {
+        let mut sent = String::new();
+        for await view in views {
+            request.view = view;
+            let html = fragment(&mut page, &request).await;
+            if html != sent {
+                yield sse::fragment(&html);
+                sent = html;
+            }
+        }
+    };
+    sse::sse_response(&shared, fragments)
+}
+
+/// Responds with a page that does not update itself.
+pub(super) fn static_page(request: &PageRequest, rendered: Result<Content, Fault>) -> Response {
+    Content::or_error_page(rendered).to_response(
+        &request.shared,
+        &request.viewer,
+        request.uri.path(),
+        Updates::Never,
+    )
+}
+
+/// A page that says why a request was rejected.
+pub(in crate::http) fn error_page(shared: &HandlerState, fault: &Fault) -> Response {
+    Content::or_error_page(Err(fault.clone())).to_response(
+        shared,
+        &Viewer::default(),
+        "",
+        Updates::Never,
+    )
+}
+
+pub(super) async fn fragment(page: &mut impl Page, request: &PageRequest) -> String {
+    Content::or_error_page(page.render(request).await)
+        .main(&request.shared)
+        .render()
+        .unwrap_or_default()
+}
+
+/// The beginning of a text that may be long, such as a stack trace.
+pub(super) fn clip(text: &str) -> String {
+    const MAX_CHARS: usize = 600;
+    text.char_indices()
+        .nth(MAX_CHARS)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{} …", &text[..end]))
+}

@@ -1,0 +1,104 @@
+//! What the HTTP handlers know of their member.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::extract::State;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{
+    AuditRequest, AuditResponse, OperationView, RevisionView, StatusView,
+};
+use kctl_storage::artifacts::CachedArtifact;
+use kctl_storage::vault::Vault;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+
+use super::{assets, cookie};
+use crate::access::{Authorizer, Caller};
+use crate::metrics::Counters;
+
+/// Whether this member can answer reads. The fault says what is missing; `/readyz` returns it.
+pub type Readiness = Result<(), Fault>;
+
+/// Metrics of this member that are not part of the view.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Gauges {
+    pub term: u64,
+    /// Whether this member leads.
+    pub is_leader: bool,
+    pub applied_index: u64,
+}
+
+/// What a member knows besides the view.
+#[tonic::async_trait]
+pub trait MemberReads: Send + Sync {
+    fn readiness(&self) -> Readiness;
+
+    fn gauges(&self) -> Gauges;
+
+    /// At most `limit` ended operations of a group (`None`: all groups), newest first.
+    fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
+
+    /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other
+    /// node.
+    fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
+
+    /// An operation, running or ended.
+    fn operation(&self, id: &str) -> Option<OperationView>;
+
+    /// The revisions of a plugin in a group (`None`: all groups), oldest first.
+    fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView>;
+
+    fn audit(&self, request: &AuditRequest) -> AuditResponse;
+
+    /// Reads the artifact of a release for `caller`. Fails if `caller` is `None`.
+    async fn artifact(
+        &self,
+        digest: Digest,
+        caller: Option<Caller>,
+    ) -> Result<CachedArtifact, Fault>;
+}
+
+/// Everything the router needs.
+#[derive(Clone)]
+pub struct HttpState {
+    pub views: watch::Receiver<Arc<StatusView>>,
+    /// The gRPC services of this member, behind their access table. A follower forwards calls to
+    /// the leader.
+    pub grpc: Routes,
+    /// Id of the member that answers.
+    pub member: u64,
+    pub version: &'static str,
+    pub reads: Arc<dyn MemberReads>,
+    pub counters: Counters,
+    /// Absent: requests need no credentials.
+    pub authorizer: Option<Authorizer>,
+    /// Encrypts the cookies of the dashboard. Absent: there are no sessions.
+    pub vault: Option<Vault>,
+    /// Host names (without port) that requests may use; `None` accepts all. See [`super::hosts_for`].
+    pub allowed_hosts: Option<Vec<String>>,
+    /// Ends the event streams, which would otherwise block a graceful shutdown.
+    pub shutdown: CancellationToken,
+}
+
+impl fmt::Debug for HttpState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpState")
+            .field("member", &self.member)
+            .finish_non_exhaustive()
+    }
+}
+
+/// State shared by all handlers.
+pub(super) struct HandlerState {
+    pub state: HttpState,
+    pub assets: assets::Assets,
+    pub sessions: Option<cookie::Sessions>,
+    /// One permit for each event stream that may still be opened.
+    pub streams: Arc<Semaphore>,
+}
+
+/// The extractor with which a handler gets the shared state.
+pub(super) type Context = State<Arc<HandlerState>>;

@@ -255,8 +255,8 @@ impl<'a> PlanningRound<'a> {
                 continue;
             };
             match barrier::judge(self, step, &proof, &joined, grant) {
-                Judgement::Over(verdict) => verdicts.push((joined.node.clone(), verdict)),
-                Judgement::Open(reason) => self.waiting.push(reason),
+                Judgement::Decided(verdict) => verdicts.push((joined.node.clone(), verdict)),
+                Judgement::Waiting(reason) => self.waiting.push(reason),
             }
         }
         verdicts.into_iter().collect()
@@ -265,14 +265,16 @@ impl<'a> PlanningRound<'a> {
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
     fn plan_barrier(&mut self, step: &Step) -> Option<Command> {
         // The automatic checks come first, because `gate::evaluate` below may ask a person to
-        // approve the wave. A closed gate has either a command or a recorded reason to wait.
+        // approve the wave.
         let removal_waits = barrier::check_removal_barrier(self, step);
         if !removal_waits.is_empty() {
             self.waiting.extend(removal_waits);
             return None;
         }
-        if let WaveGate::Closed(command) = database::evaluate_gate(self, step) {
-            return command;
+        match database::evaluate_gate(self, step) {
+            WaveGate::Pass => {}
+            WaveGate::Wait => return None,
+            WaveGate::Propose(command) => return Some(command),
         }
         // Wait if no node is left to verify the release, if two machines claim to be the same node,
         // or if traffic is still being watched.
@@ -283,11 +285,15 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
-        if let WaveGate::Closed(command) = rehearsal::evaluate_gate(self, step) {
-            return command;
+        match rehearsal::evaluate_gate(self, step) {
+            WaveGate::Pass => {}
+            WaveGate::Wait => return None,
+            WaveGate::Propose(command) => return Some(command),
         }
-        if let WaveGate::Closed(command) = gate::evaluate(self, step) {
-            return command;
+        match gate::evaluate(self, step) {
+            WaveGate::Pass => {}
+            WaveGate::Wait => return None,
+            WaveGate::Propose(command) => return Some(command),
         }
 
         // Wait for the batch after the gate, so that health checks continue while another operation

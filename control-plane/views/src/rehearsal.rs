@@ -1,6 +1,6 @@
 //! The view of an operation's rehearsal.
 
-use kctl_core::rollout::rehearsal::{OLDER_MEMBER, began_below_level};
+use kctl_core::rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
 use kctl_core::state::operation::{Operation, Rehearsal};
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::{Difference, Gap};
@@ -14,7 +14,7 @@ impl ViewSources<'_> {
         let ran_under_this_leader = operation
             .finished_at
             .is_none_or(|at| at >= self.fleet.leader_since);
-        if ran_under_this_leader && began_below_level(operation) {
+        if ran_under_this_leader && began_before_members_could_rehearse(operation) {
             return Some(build_view(&Rehearsal::skipped(OLDER_MEMBER)));
         }
         operation.rehearsal.as_ref().map(build_view)

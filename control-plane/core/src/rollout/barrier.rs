@@ -31,8 +31,8 @@ use crate::state::operation::{NodeStep, OperationKind, RETRY_MS, Step, StepKind,
 
 /// Whether the step is over for a node, or why it still waits for the node.
 pub(crate) enum Judgement {
-    Over(Verdict),
-    Open(WaitingOn),
+    Decided(Verdict),
+    Waiting(WaitingOn),
 }
 
 /// Judges one node that was dispatched under `grant` and has no verdict yet. `joined` combines the
@@ -54,16 +54,16 @@ pub(crate) fn judge(
 
     // The answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(verdict) = answer.and_then(|answer| judge_answer(step, proof, joined, answer)) {
-        return Judgement::Over(verdict);
+        return Judgement::Decided(verdict);
     }
 
     if can_go_on_without(round, step, joined, answer, dispatched_at) {
-        return Judgement::Over(Verdict::Excused);
+        return Judgement::Decided(Verdict::Excused);
     }
 
     // A held node returns before the deadline is checked, so it cannot time out.
     if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
-        return Judgement::Open(hold);
+        return Judgement::Waiting(hold);
     }
 
     let waiting = clone_wait.unwrap_or_else(|| explain_wait(round, joined, answer, dispatched_at));
@@ -76,9 +76,9 @@ pub(crate) fn judge(
     // An unreachable ephemeral node has probably ended, which is no failure of the step.
     let will_be_excused = joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE;
     if has_deadline && is_overdue && !will_be_excused {
-        return Judgement::Over(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
+        return Judgement::Decided(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
-    Judgement::Open(waiting)
+    Judgement::Waiting(waiting)
 }
 
 /// Whether the leader may excuse the node without asking a person. It may if the node's Kong is

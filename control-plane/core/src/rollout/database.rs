@@ -1,7 +1,8 @@
 //! Makes an operation wait while Kong cannot reach its database.
 //!
-//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave
-//! neither passes nor fails, until the database is back or the node deadline is over.
+//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its *wave*, the
+//! nodes that change together, neither passes nor fails at first. It passes if the database comes
+//! back. A node fails if its outage outlasts the *node deadline* of the operation's policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +15,17 @@ use kctl_shared::time::Timestamp;
 use super::fleet::{Fleet, Liveness};
 use super::round::{PlanningRound, WaveGate};
 use super::waiting::WaitingOn;
-use crate::state::operation::{Phase, Step, StepKind};
+use crate::state::operation::{Operation, Phase, Step, StepKind};
 
-/// The wait for the node's database, if its agent reports an outage.
+/// Returns the wait for the node's database, if its agent reports an outage.
 pub(super) fn check_outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<WaitingOn> {
     let report = fleet.reports.get(node)?;
     let outage = report.status.database_outage()?;
-    (fleet.liveness_of(Some(report), now) == Liveness::Live).then(|| WaitingOn {
+    // The last report of a silent agent may be out of date.
+    if fleet.liveness_of(Some(report), now) != Liveness::Live {
+        return None;
+    }
+    Some(WaitingOn {
         node: Some(node.clone()),
         reason: outage.code.clone(),
         message: outage.message.clone(),
@@ -38,21 +43,16 @@ pub(super) fn deadline_failure(outage: &WaitingOn, deadline_ms: u64) -> Failure 
     Failure::new(Code::DATABASE_UNREACHABLE, message)
 }
 
-/// Keeps a wave from passing while one of its nodes cannot show whether the release is healthy.
+/// Keeps a wave from passing while a node that has loaded the release lacks its database. Such a
+/// node cannot show whether the release is healthy.
 pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
-    let operation = round.operation;
-    // A wave's health matters only for a watch on traffic, or before a further step.
-    let is_checked = operation.policy.is_watched() || operation.cursor + 1 < operation.steps.len();
-    // A person who promotes the wave has decided not to wait for it.
-    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    let is_rolling_out = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
-    if !is_rolling_out || !is_checked || is_promoted {
-        return WaveGate::Open;
+    if !must_show_health(round.operation, step) {
+        return WaveGate::Pass;
     }
 
-    let deadline_ms = operation.policy.node_deadline_ms;
-    let mut failures = BTreeMap::new();
-    let mut gate = WaveGate::Open;
+    let deadline_ms = round.operation.policy.node_deadline_ms;
+    let mut outages = Vec::new();
+    let mut overdue_nodes = BTreeMap::new();
     for (node, entry) in step.verified_nodes() {
         let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
@@ -60,16 +60,33 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
         // Count from the dispatch at the earliest, so that a retried node gets the whole deadline.
         let waiting_since = outage.since.max(entry.dispatched_at.unwrap_or_default());
         if round.now.since(waiting_since) > deadline_ms {
-            failures.insert(node.clone(), deadline_failure(&outage, deadline_ms));
+            overdue_nodes.insert(node.clone(), deadline_failure(&outage, deadline_ms));
         }
-        round.waiting.push(outage);
-        gate = WaveGate::Closed(None);
+        outages.push(outage);
+    }
+    if outages.is_empty() {
+        return WaveGate::Pass;
     }
 
-    if failures.is_empty() {
-        return gate;
+    round.waiting.extend(outages);
+    if overdue_nodes.is_empty() {
+        WaveGate::Wait
+    } else {
+        WaveGate::Propose(round.fail_verified_nodes_command(overdue_nodes))
     }
-    WaveGate::Closed(Some(round.relapse_command(failures)))
+}
+
+/// Whether anything depends on the health of the nodes in `step`, the operation's current one.
+fn must_show_health(operation: &Operation, step: &Step) -> bool {
+    let loads_release = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
+    // A person who promotes the wave has decided not to wait for it.
+    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
+    if !loads_release || is_promoted {
+        return false;
+    }
+    let has_next_step = operation.cursor + 1 < operation.steps.len();
+    let is_traffic_checked = operation.policy.is_watched();
+    has_next_step || is_traffic_checked
 }
 
 /// Merges the nodes' waits for the database into one, and puts it first in the list.
@@ -77,7 +94,7 @@ pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
     let outages: Vec<_> = waits
         .extract_if(.., |wait| wait.reason == Code::DATABASE_UNREACHABLE)
         .collect();
-    let Some(mut first) = outages.iter().min_by_key(|wait| wait.since).cloned() else {
+    let Some(mut earliest) = outages.iter().min_by_key(|wait| wait.since).cloned() else {
         return;
     };
     let nodes: BTreeSet<_> = outages
@@ -86,8 +103,12 @@ pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
         .map(NodeId::as_str)
         .collect();
     if nodes.len() > 1 {
-        first.node = None;
-        first.message = format!("{}: {}", join_names(&Vec::from_iter(nodes)), first.message);
+        earliest.node = None;
+        earliest.message = format!(
+            "{}: {}",
+            join_names(&Vec::from_iter(nodes)),
+            earliest.message
+        );
     }
-    waits.insert(0, first);
+    waits.insert(0, earliest);
 }

@@ -31,7 +31,7 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
     if !step.kind.runs_in_waves() || operation.interventions.promoted == Some(cursor) {
-        return WaveGate::Open;
+        return WaveGate::Pass;
     }
 
     // A wave is checked only if another step follows. For a wave that enables no release, the
@@ -45,22 +45,22 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         } = assess_wave(round, step);
         // A removal must succeed on every node, so it waits instead of failing one.
         if !failures.is_empty() && loads_release {
-            let fail_nodes = round.relapse_command(failures);
-            return WaveGate::Closed(Some(fail_nodes));
+            let fail_nodes = round.fail_verified_nodes_command(failures);
+            return WaveGate::Propose(fail_nodes);
         }
         waits.extend(check_bake(round, step));
         if !waits.is_empty() {
             round.waiting.extend(waits);
-            return WaveGate::Closed(None);
+            return WaveGate::Wait;
         }
     }
 
     // Ask for approval last, so that a person promotes only a wave that has passed the checks
     // above.
     if let Some(cause) = operation.required_approval(cursor) {
-        return WaveGate::Closed(Some(round.pause_command(cause, None)));
+        return WaveGate::Propose(round.pause_command(cause, None));
     }
-    WaveGate::Open
+    WaveGate::Pass
 }
 
 /// Returns the wait for the end of the *bake*, the time for which a wave has to stay healthy.

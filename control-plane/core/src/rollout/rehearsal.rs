@@ -1,6 +1,10 @@
 //! Chooses the node that rehearses an upgrade, and keeps the preflight step open for its report.
 //!
-//! If that node drops out, another one takes over. If none can, the upgrade goes on, and its report
+//! A *rehearsal* sends the same requests through the former and the new release, in temporary
+//! (*scratch*) Kongs. It is part of the *preflight*, the step that tests a release before any node
+//! loads it. A *dry run* is an operation that only rehearses.
+//!
+//! If the node drops out, another one takes over. If none can, the upgrade goes on, and its report
 //! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
 //! drops out afterwards.
 
@@ -226,12 +230,13 @@ pub(super) fn plan_abort_of_held_dry_run(
     })
 }
 
-/// Continues "not rehearsed, because", for an operation that [`began_below_level`].
+/// Continues "not rehearsed, because", if an operation
+/// [`began_before_members_could_rehearse`].
 pub const OLDER_MEMBER: &str = "a member ran an older kctl";
 
 /// Whether the upgrade has no rehearsal only because it began below feature level 5. It could not
 /// even store that.
-pub fn began_below_level(operation: &Operation) -> bool {
+pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
     operation.rehearsal.is_none()
         && operation
             .previous
@@ -242,7 +247,7 @@ pub fn began_below_level(operation: &Operation) -> bool {
 
 /// Notes a missing rehearsal in the `summary` of the preflight, which every level can store.
 pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String) -> String {
-    if step.kind == StepKind::Preflight && began_below_level(operation) {
+    if step.kind == StepKind::Preflight && began_before_members_could_rehearse(operation) {
         format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
     } else {
         summary
@@ -252,27 +257,29 @@ pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String
 /// Keeps the barrier closed until there is a report. All nodes have their verdicts by now.
 pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let Some(rehearsal) = rehearsal_in(round, step).filter(|it| it.report().is_none()) else {
-        return WaveGate::Open;
+        return WaveGate::Pass;
     };
     if !rehearsal.needs_node(step) {
         let report = RehearsalReport::not_rehearsed(0, "the node's agent sent no report");
-        return WaveGate::Closed(Some(conclude_command(round, rehearsal.rehearser(), report)));
+        return WaveGate::Propose(conclude_command(round, rehearsal.rehearser(), report));
     }
     if let Some(node) = find_unheard_node(round, step) {
         let message = format!("{node} has not reported to the new leader yet");
-        return WaveGate::Closed(round.wait_for(node, Code::IN_PROGRESS, message));
+        round.wait_for(node, Code::IN_PROGRESS, message);
+        return WaveGate::Wait;
     }
     if let Some(hold) = limits::check_group_open(round, step.kind) {
-        return WaveGate::Closed(round.wait(hold));
+        round.wait(hold);
+        return WaveGate::Wait;
     }
-    let command = choose_in_step(round, step).err().map(|obstacle| {
-        conclude_command(
-            round,
-            None,
-            RehearsalReport::not_rehearsed(0, obstacle.reason()),
-        )
-    });
-    WaveGate::Closed(command)
+    match choose_in_step(round, step) {
+        // `plan_assignment` gives the rehearsal to that node, once the rest of the batch is ready.
+        Ok(_) => WaveGate::Wait,
+        Err(obstacle) => {
+            let report = RehearsalReport::not_rehearsed(0, obstacle.reason());
+            WaveGate::Propose(conclude_command(round, None, report))
+        }
+    }
 }
 
 /// The operation's rehearsal, if `step` is the preflight.

@@ -139,7 +139,7 @@ impl<'a> PlanningRound<'a> {
     }
 
     /// The command that fails nodes which were already verified in the current step.
-    pub fn relapse_command(&self, failures: BTreeMap<NodeId, Failure>) -> Command {
+    pub fn fail_verified_nodes_command(&self, failures: BTreeMap<NodeId, Failure>) -> Command {
         Command::Relapse {
             operation: self.operation.id.clone(),
             step: self.operation.cursor,
@@ -148,9 +148,13 @@ impl<'a> PlanningRound<'a> {
     }
 }
 
+/// Whether a step may end, once all its nodes have a verdict.
 #[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
 pub(crate) enum WaveGate {
-    Open,
-    /// The wave may not pass. The command, if any, fails nodes or pauses the operation.
-    Closed(Option<Command>),
+    /// This rule has no objection.
+    Pass,
+    /// Not yet. The reasons are in [`PlanningRound::waiting`].
+    Wait,
+    /// Propose this command instead, for example to fail nodes or to pause.
+    Propose(Command),
 }

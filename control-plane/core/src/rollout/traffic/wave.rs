@@ -79,7 +79,7 @@ fn fail_verified_nodes(
     if failures.is_empty() {
         return None;
     }
-    Some(round.relapse_command(failures))
+    Some(round.fail_verified_nodes_command(failures))
 }
 
 /// Fails the operation as a whole if a passed wave now has too many failures. Its nodes cannot fail

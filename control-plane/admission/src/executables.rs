@@ -1,4 +1,7 @@
 //! Checks that every target node can run the executables and libraries of a release.
+//!
+//! A release in Go has one executable for each processor architecture that it supports. A release
+//! in Lua has none, but may bring compiled libraries.
 
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::Operation;
@@ -6,8 +9,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::{Architecture, KongRole};
+use kctl_shared::spec::{Architecture, KongFacts, KongRole};
 use kctl_views::ViewSources;
 
 /// The architectures of the release's executables; none for a release in Lua.
@@ -38,12 +42,7 @@ pub(super) fn ensure_runnable(
     operation: &Operation,
     architectures: &[Architecture],
 ) -> Result<(), Fault> {
-    let Operation {
-        plugin,
-        version,
-        method,
-        ..
-    } = operation;
+    let Operation { plugin, method, .. } = operation;
     if architectures.is_empty() {
         return Ok(());
     }
@@ -56,39 +55,43 @@ pub(super) fn ensure_runnable(
     }
 
     for node in operation.nodes() {
-        let Some(kong) = sources.fleet.status(&node).map(|status| &status.kong) else {
-            continue;
-        };
-        let node_architecture = kong.architecture.as_str();
-        if node_architecture.is_empty() {
-            let message = format!("the agent of node {node} is too old for plugins in Go");
-            return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node"));
-        }
-        // In Kong's hybrid mode, a Kong with the role control plane does not run the executable.
-        if kong.role != KongRole::ControlPlane
-            && architectures
-                .iter()
-                .all(|architecture| architecture.as_str() != node_architecture)
-        {
-            let command = Architecture::build_command(
-                node_architecture,
-                &format!("{plugin}-linux-{node_architecture}"),
-            );
-            let message = format!(
-                "node {node} needs an executable for {node_architecture}, and {plugin} {version} \
-                 has none"
-            );
-            return Err(
-                Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(
-                    "install a directory that also has this build: {command}"
-                )),
-            );
+        if let Some(status) = sources.fleet.status(&node) {
+            ensure_node_has_executable(operation, &node, &status.kong, architectures)?;
         }
     }
     Ok(())
 }
 
-/// Rejects an install if an agent would not accept the release's files.
+fn ensure_node_has_executable(
+    operation: &Operation,
+    node: &NodeId,
+    kong: &KongFacts,
+    architectures: &[Architecture],
+) -> Result<(), Fault> {
+    let needed = kong.architecture.as_str();
+    // Every agent that supports Go reports its architecture.
+    if needed.is_empty() {
+        return Err(agent_too_old(node, "plugins in Go"));
+    }
+    // In Kong's hybrid mode, a Kong with the role control plane does not run the executable.
+    if kong.role == KongRole::ControlPlane {
+        return Ok(());
+    }
+    if architectures.iter().any(|built| built.as_str() == needed) {
+        return Ok(());
+    }
+
+    let Operation {
+        plugin, version, ..
+    } = operation;
+    let command = Architecture::build_command(needed, &format!("{plugin}-linux-{needed}"));
+    let message =
+        format!("node {node} needs an executable for {needed}, and {plugin} {version} has none");
+    let hint = format!("install a directory that also has this build: {command}");
+    Err(Fault::new(Code::ARCHITECTURE_MISSING, message).hint(hint))
+}
+
+/// Rejects an install if the release has a kind of file that some node's agent does not know yet.
 ///
 /// # Errors
 /// `FEATURE_LEVEL`.
@@ -96,19 +99,24 @@ pub(super) fn ensure_agents_accept_files(
     sources: ViewSources<'_>,
     operation: &Operation,
 ) -> Result<(), Fault> {
-    let release = sources.state.releases.get(&operation.release);
-    let Some(file) = release.and_then(|release| release.find_file_of_level_five()) else {
+    let Some(release) = sources.state.releases.get(&operation.release) else {
+        return Ok(());
+    };
+    let Some(file) = release.find_server_options_or_compiled_library() else {
         return Ok(());
     };
     for node in operation.nodes() {
-        if sources
-            .fleet
-            .level(&node)
-            .is_some_and(|level| level < Level::FIVE)
+        // The feature level says what an agent's version supports. Level 5 added both kinds of file.
+        if let Some(level) = sources.fleet.level(&node)
+            && level < Level::FIVE
         {
-            let message = format!("the agent of node {node} is too old for a release with {file}");
-            return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node"));
+            return Err(agent_too_old(&node, &format!("a release with {file}")));
         }
     }
     Ok(())
+}
+
+fn agent_too_old(node: &NodeId, feature: &str) -> Fault {
+    let message = format!("the agent of node {node} is too old for {feature}");
+    Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node")
 }

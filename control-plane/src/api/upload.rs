@@ -95,7 +95,7 @@ impl Api {
         // those of its libraries from level 4. An install works without them.
         let level = self.consensus.with_state(|state| state.level());
         if level < Level::FIVE {
-            if let Some(file) = release.find_file_of_level_five() {
+            if let Some(file) = release.find_server_options_or_compiled_library() {
                 let message = format!("a release with {file} needs feature level 5 on all members");
                 return Err(Fault::new(Code::FEATURE_LEVEL, message)
                     .hint("finish the upgrade: kctl status"));

@@ -130,43 +130,56 @@ fn holdings_at_level(level: Level) -> Holdings {
     }
 }
 
-#[test]
-fn a_level_needs_every_member_that_is_not_removed() {
-    let mut state = ClusterState {
+/// The state of members 1 to 3 before their first command.
+fn new_cluster() -> ClusterState {
+    ClusterState {
         members: Cluster::new().wanted,
         ..ClusterState::default()
-    };
-    let mut holdings = BTreeMap::from([
+    }
+}
+
+/// The same after a command, which has left an audit record.
+fn used_cluster() -> ClusterState {
+    let mut state = new_cluster();
+    state.audit.count = 1;
+    state
+}
+
+/// Asks for level 3 while member 1 supports it, and member 3 is silent.
+fn require_level_three(state: &ClusterState, level_of_member_2: Level) -> Result<(), Fault> {
+    let holdings = BTreeMap::from([
         (1, holdings_at_level(Level::THREE)),
-        (2, holdings_at_level(Level::TWO)),
+        (2, holdings_at_level(level_of_member_2)),
     ]);
-    let rejection = |state: &ClusterState, holdings: &_| {
-        ensure_all_support(state, holdings, Level::THREE)
-            .err()
-            .map(|f| f.message)
-    };
+    ensure_all_support(state, &holdings, Level::THREE)
+}
+
+#[test]
+fn an_older_member_blocks_a_level() {
+    let fault = require_level_three(&new_cluster(), Level::TWO).unwrap_err();
     assert!(
-        rejection(&state, &holdings)
-            .unwrap()
+        fault
+            .message
             .contains("member 2 runs kctl 0.1.0 with level 2")
     );
+}
 
-    holdings.insert(2, holdings_at_level(Level::THREE));
-    assert_eq!(
-        rejection(&state, &holdings),
-        None,
-        "a majority starts a cluster"
-    );
+#[test]
+fn a_silent_member_does_not_keep_a_new_cluster_from_starting() {
+    require_level_three(&new_cluster(), Level::THREE).unwrap();
+}
 
-    // With an audit record, the cluster is no longer new.
-    state.audit.count = 1;
-    assert!(
-        rejection(&state, &holdings)
-            .unwrap()
-            .contains("member 3 does not answer")
-    );
+#[test]
+fn a_silent_member_blocks_a_level_once_the_cluster_is_in_use() {
+    let fault = require_level_three(&used_cluster(), Level::THREE).unwrap_err();
+    assert!(fault.message.contains("member 3 does not answer"));
+}
+
+#[test]
+fn a_removed_member_blocks_no_level() {
+    let mut state = used_cluster();
     state.members.insert(3, member(MemberState::Removed));
-    assert_eq!(rejection(&state, &holdings), None);
+    require_level_three(&state, Level::THREE).unwrap();
 }
 
 #[test]

@@ -389,8 +389,9 @@ impl Release {
             .sum()
     }
 
-    /// A file that members and agents below feature level 5 reject in an artifact.
-    pub fn find_file_of_level_five(&self) -> Option<&str> {
+    /// The path of the options for a Go plugin's server, or of a compiled library. Members and
+    /// agents below feature level 5 reject an artifact with either.
+    pub fn find_server_options_or_compiled_library(&self) -> Option<&str> {
         let server_options = self
             .files
             .iter()

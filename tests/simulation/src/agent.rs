@@ -266,7 +266,7 @@ impl Process {
         let traffic = machine
             .clients
             .as_mut()
-            .map(|clients| clients.measure(now, &machine.loaded, spec));
+            .map(|clients| clients.measure(now, &machine.kong.loaded, spec));
         let is_unchanged = !self.is_status_stale
             && traffic.is_none()
             && self.last_observation.as_ref() == Some(observed);
@@ -452,9 +452,9 @@ impl Process {
         machine: &mut Machine,
     ) {
         wanted.link_dir = machine.create_link_dir(self.reserve_link_dir_number(), &wanted);
-        machine.conf.edit(&wanted);
+        machine.kong.conf.edit(&wanted);
         // A real Kong runs `kong prepare` when it starts. The simulated one needs that done here.
-        machine.prepared = machine.conf.clone();
+        machine.kong.prepare();
 
         let ledger = &mut self.ledger;
         ledger

@@ -143,7 +143,7 @@ impl Process {
         machine: &Machine,
         env: &mut Environment<'_>,
     ) -> bool {
-        if !self.has_lease(env.now) || !machine.is_up {
+        if !self.has_lease(env.now) || !machine.kong.is_up {
             self.scan = None;
             report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
             return false;
@@ -158,7 +158,7 @@ impl Process {
 
         if let Some(id) = scan.missing.pop() {
             // Kong accepts no entity of a plugin that it has not loaded. A later scan tries again.
-            if !machine.loaded.contains_key(&task.plugin) {
+            if !machine.kong.loaded.contains_key(&task.plugin) {
                 self.scan = None;
                 report.waiting = Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
                 return false;

@@ -301,7 +301,7 @@ impl World {
 
     fn end_oldest_workers(&mut self) {
         let id = self.random_node();
-        let old_sets = &mut self.node_mut(&id).machine.old_workers;
+        let old_sets = &mut self.node_mut(&id).machine.kong.old_workers;
         if !old_sets.is_empty() {
             old_sets.remove(0);
         }
@@ -459,8 +459,8 @@ impl World {
     fn stop_or_start_kong(&mut self, id: &NodeId) {
         let used = plugins_in_use(&self.entities);
         let machine = &mut self.node_mut(id).machine;
-        if machine.is_up {
-            machine.stop();
+        if machine.kong.is_up {
+            machine.kong.stop();
             self.count("Kong stopped");
         } else {
             machine.start(&used);
@@ -469,7 +469,11 @@ impl World {
 
     fn start_stopped_kongs(&mut self) {
         let used = plugins_in_use(&self.entities);
-        for node in self.nodes.values_mut().filter(|node| !node.machine.is_up) {
+        for node in self
+            .nodes
+            .values_mut()
+            .filter(|node| !node.machine.kong.is_up)
+        {
             node.machine.start(&used);
         }
     }
@@ -481,7 +485,7 @@ impl World {
         let node = self.node_mut(id);
 
         // A release that runs does not break by itself.
-        let loaded = node.machine.loaded.get(&name).and_then(Option::as_ref);
+        let loaded = node.machine.kong.loaded.get(&name).and_then(Option::as_ref);
         let proven = node.agent.ledger.proven.listed.get(&name);
         if loaded.is_some_and(|placement| placement.digest == digest)
             || proven.is_some_and(|release| release.digest == digest)
@@ -510,7 +514,10 @@ impl World {
             let machine = &node.machine;
             // Users configure nothing through a node that has left the cluster or is leaving it.
             let stays = self.cluster.is_staying(id) && !machine.is_unaccepted;
-            stays && machine.has_admin_api && machine.is_up && machine.loaded.contains_key(&name)
+            stays
+                && machine.has_admin_api
+                && machine.kong.is_up
+                && machine.kong.loaded.contains_key(&name)
         });
         if is_accepted {
             let serial = self.next_serial();

@@ -131,7 +131,7 @@ impl Snapshot<'_> {
     /// Whether the node belongs to the cluster, and its current workers have the plugin.
     fn has_loaded(&self, node: &NodeId, plugin: &PluginName) -> bool {
         self.machines.get(node).is_some_and(|machine| {
-            self.is_known(node, machine) && machine.loaded.contains_key(plugin)
+            self.is_known(node, machine) && machine.kong.loaded.contains_key(plugin)
         })
     }
 
@@ -374,9 +374,10 @@ fn check_no_old_workers(operation: &Operation, snapshot: &Snapshot<'_>) -> Check
         .filter(|(node, _)| operation.nodes().contains(*node))
         .find(|(_, machine)| {
             machine
+                .kong
                 .old_workers
                 .iter()
-                .any(|workers| workers.contains_key(plugin))
+                .any(|old| old.plugins.contains_key(plugin))
         })
         .map(|(node, _)| node);
     require(UNLOAD_BARRIER, offender.is_none(), || {

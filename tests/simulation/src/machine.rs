@@ -1,8 +1,4 @@
-//! A simulated node without its agent: its files, Kong's written and prepared configurations, and
-//! the plugins of its workers.
-//!
-//! Kong loads a plugin if the configuration lists it and its link directory leads to stored files.
-//! Like a real Kong, it rejects a configuration without a plugin that still has entities.
+//! A simulated node without its agent: its files, its Kong and its clients.
 //!
 //! A *placement* identifies the files of one release on the node, and a *link directory* maps each
 //! plugin to a placement. An *entity* is a plugin configuration in Kong; an argument `in_use` lists
@@ -13,50 +9,20 @@ use std::path::PathBuf;
 
 use kctl_agent_core::gateway::KongObservation;
 use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_model::{KongModel, UNMANAGED_PLUGIN, WorkerSet};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{KongFacts, KongState, Placement, ReleaseRef};
+use kctl_shared::spec::{KongFacts, Placement, ReleaseRef};
 
 use super::traffic::Clients;
 
-/// A plugin that is listed by hand on every node and not managed by kctl.
-pub const UNMANAGED_PLUGIN: &str = "byhand";
-
 /// The plugins that a set of workers has loaded, with the placement of those that kctl manages.
-pub type Workers = BTreeMap<PluginName, Option<Placement>>;
-
-/// The parts of kong.conf that kctl edits.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Conf {
-    pub listed: BTreeSet<PluginName>,
-    pub link_dir: Option<PathBuf>,
-}
-
-impl Conf {
-    /// Removes and adds names in the current file, like the agent.
-    pub fn edit(&mut self, wanted: &WantedPlugins) {
-        self.listed.retain(|name| !wanted.unlisted.contains(name));
-        self.listed.extend(wanted.listed.keys().cloned());
-        self.link_dir.clone_from(&wanted.link_dir);
-    }
-
-    pub fn names(&self) -> Vec<String> {
-        self.listed.iter().map(ToString::to_string).collect()
-    }
-}
+pub type Workers = WorkerSet<Placement>;
 
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub has_admin_api: bool,
-    /// Whether Kong runs.
-    pub is_up: bool,
-    pub pid: u32,
-    pub conf: Conf,
-    /// The prepared configuration, which the next reload or start loads.
-    pub prepared: Conf,
-    pub loaded: Workers,
-    /// Workers of former configurations that still serve.
-    pub old_workers: Vec<Workers>,
+    pub kong: KongModel<Placement>,
     /// The releases whose files are on the disk.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     pub link_dirs: BTreeMap<PathBuf, BTreeMap<PluginName, Placement>>,
@@ -73,25 +39,15 @@ pub struct Machine {
     pub clients: Option<Clients>,
     /// Clients keep a websocket to every set of workers.
     pub has_websockets: bool,
-    /// How many sets at the beginning of `old_workers` such websockets keep alive.
+    /// How many sets at the beginning of `kong.old_workers` such websockets keep alive.
     pub long_lived_sets: usize,
 }
 
 impl Machine {
     pub fn new(has_admin_api: bool) -> Self {
-        let unmanaged = PluginName::parse(UNMANAGED_PLUGIN).unwrap();
-        let conf = Conf {
-            listed: BTreeSet::from([unmanaged.clone()]),
-            link_dir: None,
-        };
         Self {
             has_admin_api,
-            is_up: true,
-            pid: 1,
-            prepared: conf.clone(),
-            conf,
-            loaded: Workers::from([(unmanaged, None)]),
-            old_workers: Vec::new(),
+            kong: KongModel::new(ReleaseRef::placement),
             stored: BTreeMap::new(),
             link_dirs: BTreeMap::new(),
             broken: BTreeSet::new(),
@@ -110,30 +66,14 @@ impl Machine {
             .is_some_and(|placements| placements.contains(&release.placement()))
     }
 
-    /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
-    fn load_plugins(&self, conf: &Conf, in_use: &BTreeSet<PluginName>) -> Option<Workers> {
-        if !in_use.is_subset(&conf.listed) {
-            return None;
-        }
-        let links = conf
-            .link_dir
-            .as_ref()
-            .and_then(|dir| self.link_dirs.get(dir));
-        let mut workers = Workers::new();
-        for name in &conf.listed {
-            if name.as_str() == UNMANAGED_PLUGIN {
-                workers.insert(name.clone(), None);
-                continue;
-            }
-            let placement = links?.get(name)?;
-            if !self.stored.get(name)?.contains(placement)
-                || self.broken.contains(&placement.digest)
-            {
-                return None;
-            }
-            workers.insert(name.clone(), Some(placement.clone()));
-        }
-        Some(workers)
+    /// The plugins that new workers would load; `None` if Kong rejects its configuration.
+    fn load_plugins(&self, in_use: &BTreeSet<PluginName>) -> Option<Workers> {
+        self.kong.load_prepared(in_use, |link_dir, name| {
+            let placement = self.link_dirs.get(link_dir)?.get(name)?;
+            let is_stored = self.stored.get(name)?.contains(placement);
+            let is_broken = self.broken.contains(&placement.digest);
+            (is_stored && !is_broken).then(|| placement.clone())
+        })
     }
 
     /// Whether a scratch Kong loads `wanted`.
@@ -145,86 +85,52 @@ impl Machine {
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration.
     pub fn reload(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        if !self.is_up {
+        if !self.kong.is_up {
             return false;
         }
-        let Some(new) = self.load_plugins(&self.prepared, in_use) else {
+        let Some(new) = self.load_plugins(in_use) else {
             return false;
         };
-        let former = std::mem::replace(&mut self.loaded, new);
-        self.old_workers.push(former);
+        self.kong.reload(new, None);
         self.long_lived_sets += usize::from(self.has_websockets);
         true
     }
 
     /// Lets the old workers end that no websocket keeps.
     pub fn end_short_requests(&mut self) {
-        self.old_workers.truncate(self.long_lived_sets);
-    }
-
-    pub fn stop(&mut self) {
-        self.is_up = false;
-        self.loaded.clear();
-        self.old_workers.clear();
+        self.kong.old_workers.truncate(self.long_lived_sets);
     }
 
     /// Starts Kong, unless it rejects the prepared configuration.
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) {
-        if let Some(loaded) = self.load_plugins(&self.prepared, in_use) {
-            self.is_up = true;
-            self.loaded = loaded;
-            self.pid += 1;
+        if let Some(loaded) = self.load_plugins(in_use) {
+            self.kong.start(loaded);
         }
-    }
-
-    /// The agent's verification: the loaded, the prepared and the written configuration all match
-    /// `wanted`.
-    pub fn matches(&self, wanted: &WantedPlugins) -> bool {
-        self.is_up
-            && self.conf == self.prepared
-            && self.conf.link_dir == wanted.link_dir
-            && self.has_loaded_all(wanted)
-            && !wanted
-                .unlisted
-                .iter()
-                .any(|name| self.loaded.contains_key(name) || self.conf.listed.contains(name))
     }
 
     /// Whether the verified releases are still loaded.
     pub fn still_runs(&self, proven: &WantedPlugins) -> bool {
-        proven.listed.is_empty() || (self.is_up && self.has_loaded_all(proven))
+        proven.listed.is_empty() || (self.kong.is_up && self.kong.has_loaded_all(proven))
     }
 
-    fn has_loaded_all(&self, plugins: &WantedPlugins) -> bool {
-        plugins
-            .listed
-            .iter()
-            .all(|(name, release)| has_placement(&self.loaded, name, &release.placement()))
-    }
-
-    /// Whether workers of any age run the plugin.
+    /// Whether workers of any age run this plugin of kctl.
     pub fn runs(&self, plugin: &PluginName) -> bool {
-        self.loaded.contains_key(plugin)
-            || self
-                .old_workers
-                .iter()
-                .any(|workers| workers.contains_key(plugin))
+        self.kong.running_releases().any(|(name, _)| name == plugin)
     }
 
     /// Whether workers of any age run the plugin from these files.
     pub fn runs_placement(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        has_placement(&self.loaded, plugin, placement)
-            || self
-                .old_workers
-                .iter()
-                .any(|workers| has_placement(workers, plugin, placement))
+        self.kong
+            .running_releases()
+            .any(|running| running == (plugin, placement))
     }
 
     /// Whether Kong has loaded or prepared any plugin of kctl.
     pub fn uses_managed_plugins(&self) -> bool {
-        self.loaded
+        self.kong
+            .loaded
             .keys()
-            .chain(&self.prepared.listed)
+            .chain(&self.kong.prepared.listed)
             .any(|name| name.as_str() != UNMANAGED_PLUGIN)
     }
 
@@ -266,8 +172,8 @@ impl Machine {
     /// Link directories that something may still read.
     pub fn used_link_dirs(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
         [
-            &self.conf.link_dir,
-            &self.prepared.link_dir,
+            &self.kong.conf.link_dir,
+            &self.kong.prepared.link_dir,
             &proven.link_dir,
         ]
         .into_iter()
@@ -277,42 +183,17 @@ impl Machine {
     }
 
     pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
-        let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
+        let settings = KongFacts {
+            has_admin_api: self.has_admin_api,
+            datastore: "d".into(),
+            propagation_ms: 1_000,
+            ..KongFacts::default()
+        };
         KongObservation {
-            facts: KongFacts {
-                state: if self.is_up {
-                    KongState::Running
-                } else {
-                    KongState::Down
-                },
-                ready: self.is_up,
-                has_admin_api: self.has_admin_api && self.is_up,
-                datastore: "d".into(),
-                old_workers: self.old_workers.len() as u32,
-                propagation_ms: 1_000,
-                master_pid: self.pid,
-                ..KongFacts::default()
-            },
             old_worker_sets: self.long_lived_sets,
-            conf_plugins: Some(self.conf.names()),
-            prepared_plugins: Some(self.prepared.names()),
-            conf_link_dir: self.conf.link_dir.clone(),
-            prepared_link_dir: self.prepared.link_dir.clone(),
-            conf_nginx: Some(BTreeSet::new()),
-            loaded: self.is_up.then(|| {
-                self.loaded
-                    .keys()
-                    .map(|name| (name.to_string(), None))
-                    .collect()
-            }),
-            enabled_in_cluster: (self.has_admin_api && self.is_up).then(|| names(in_use)),
-            ..KongObservation::default()
+            ..self.kong.observe(settings, in_use)
         }
     }
-}
-
-fn has_placement(workers: &Workers, plugin: &PluginName, placement: &Placement) -> bool {
-    workers.get(plugin).and_then(Option::as_ref) == Some(placement)
 }
 
 fn links(wanted: &WantedPlugins) -> BTreeMap<PluginName, Placement> {

@@ -320,7 +320,7 @@ impl World {
         node.machine = Machine::new(node.machine.has_admin_api);
         node.machine.is_unaccepted = true;
         // Kong stays down after this restart if it lacks a plugin that has configurations.
-        node.machine.stop();
+        node.machine.kong.stop();
         node.machine.start(&used);
         node.agent = Agent::new(id, serial);
         node.image = None;
@@ -334,7 +334,7 @@ impl World {
             && self.spec_mismatch(id).is_none();
         let node = self.node_mut(id);
         let is_agent_idle = node.agent.process.as_ref().is_some_and(Process::is_at_rest);
-        let is_in_service = node.machine.is_up && !node.machine.is_unaccepted;
+        let is_in_service = node.machine.kong.is_up && !node.machine.is_unaccepted;
         if is_converged_permanent_node && is_agent_idle && is_in_service {
             node.image = Some(Box::new(Image {
                 ledger: node.agent.ledger.clone(),
@@ -362,7 +362,7 @@ impl World {
         node.machine = image.machine;
         node.machine.is_unaccepted = true;
         node.machine.may_have_stale_plugins = true;
-        node.machine.stop();
+        node.machine.kong.stop();
         node.machine.start(&used);
         node.agent.ledger = image.ledger;
         node.agent.start();

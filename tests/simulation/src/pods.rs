@@ -296,15 +296,15 @@ impl World {
             && self.rng.random_bool(COPIED_DISK_CHANCE)
         {
             ledger = other.agent.ledger.clone();
-            machine.conf = other.machine.conf.clone();
-            machine.prepared = other.machine.prepared.clone();
+            machine.kong.conf = other.machine.kong.conf.clone();
+            machine.kong.prepared = other.machine.kong.prepared.clone();
             machine.stored = other.machine.stored.clone();
             machine.link_dirs = other.machine.link_dirs.clone();
             self.count("pod with a copied disk");
         }
         ledger.start_over(nonce);
         ledger.node = Some(id.clone());
-        machine.stop();
+        machine.kong.stop();
 
         self.count("pod started");
         self.add_trace(|| format!("{id} starts, Admin API: {has_admin_api}"));
@@ -390,7 +390,7 @@ impl World {
         {
             self.close_stream(session.id);
         }
-        node.machine.stop();
+        node.machine.kong.stop();
         node.agent.process = None;
 
         if let Some(cause) = goodbye

@@ -176,7 +176,7 @@ impl World {
         let down_nodes = self
             .nodes
             .iter()
-            .filter(|(_, node)| !node.machine.is_up)
+            .filter(|(_, node)| !node.machine.kong.is_up)
             .map(|(id, node)| format!("{id}: {:?}", node.machine));
         let down_nodes: Vec<_> = down_nodes.collect();
         format!(
@@ -257,7 +257,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(id) else {
             return;
         };
-        if !node.machine.is_up {
+        if !node.machine.kong.is_up {
             node.machine.start(in_use);
         }
 
@@ -265,7 +265,7 @@ impl World {
         // runs before Kong, installs them. It needs the spec, which only a connected and accepted
         // agent gets.
         let can_get_spec = node.session.is_some() && !node.machine.is_unaccepted;
-        if !node.machine.is_up && can_get_spec {
+        if !node.machine.kong.is_up && can_get_spec {
             node.pass_boot_gate(&node_spec(&self.cluster, id));
             node.machine.start(in_use);
         }
@@ -343,7 +343,7 @@ impl World {
         plugins.retain(|plugin| {
             self.nodes
                 .values()
-                .any(|node| !node.machine.loaded.contains_key(plugin))
+                .any(|node| !node.machine.kong.loaded.contains_key(plugin))
         });
         self.remove_by_hand(|_, plugin| plugins.contains(plugin));
     }

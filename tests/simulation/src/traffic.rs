@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use kctl_agent_core::reconcile::AgentPolicy;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{Phase, StepKind, TrafficCheck};
+use kctl_kong_model::OldWorkers;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::NodeSpec;
@@ -209,7 +210,11 @@ impl World {
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
             machine.has_websockets = true;
             machine.long_lived_sets = AgentPolicy::default().max_old_sets - 1;
-            machine.old_workers = vec![machine.loaded.clone(); machine.long_lived_sets];
+            let old_set = OldWorkers {
+                plugins: machine.kong.loaded.clone(),
+                exit_at_ms: None,
+            };
+            machine.kong.old_workers = vec![old_set; machine.long_lived_sets];
         }
         self.expect_outcome(
             Clients::default(),
@@ -236,7 +241,7 @@ impl World {
     ) -> Result<OperationId, Violation> {
         for node in self.nodes.values_mut() {
             node.machine.clients = Some(Clients {
-                workers: node.machine.loaded.clone(),
+                workers: node.machine.kong.loaded.clone(),
                 ..clients.clone()
             });
         }

@@ -95,7 +95,7 @@ impl Node {
         else {
             return;
         };
-        let mut wanted = plan(spec, &process.ledger, &self.machine.conf.names()).wanted;
+        let mut wanted = plan(spec, &process.ledger, &self.machine.kong.conf.names()).wanted;
         for (name, release) in &wanted.listed {
             self.machine
                 .stored
@@ -107,8 +107,8 @@ impl Node {
         wanted.link_dir = self
             .machine
             .create_link_dir(process.reserve_link_dir_number(), &wanted);
-        self.machine.conf.edit(&wanted);
-        self.machine.prepared = self.machine.conf.clone();
+        self.machine.kong.conf.edit(&wanted);
+        self.machine.kong.prepare();
         // On a pod, the ledger also records that kong.conf has these plugins now.
         let is_ephemeral = is_pod(&spec.node);
         if is_ephemeral {
@@ -514,8 +514,8 @@ impl World {
             let enabled = wanted
                 .and_then(|plugin_spec| plugin_spec.enabled.as_ref())
                 .map(ReleaseRef::placement);
-            let loaded = machine.loaded.get(&name).cloned().flatten();
-            if loaded != enabled || machine.conf.listed.contains(&name) != enabled.is_some() {
+            let loaded = machine.kong.loaded.get(&name).cloned().flatten();
+            if loaded != enabled || machine.kong.conf.listed.contains(&name) != enabled.is_some() {
                 return Some(format!(
                     "{id} runs {loaded:?} of {name}, should {enabled:?}"
                 ));

@@ -203,8 +203,8 @@ impl Chaos {
             KONG_STOP => {
                 let node = self.pick(&NODES);
                 let mut world = lock(&self.world);
-                if world.node(node).is_up {
-                    world.node(node).stop();
+                if world.node(node).kong.is_up {
+                    world.node(node).kong.stop();
                     drop(world);
                     self.record_fault(KONG_STOP, node);
                     self.schedule_repair(now, 100..6_000, Repair::StartKong(node));

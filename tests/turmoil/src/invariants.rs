@@ -20,11 +20,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_model::{UNMANAGED_PLUGIN, WorkerSet};
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
-use crate::node::{Node, UNMANAGED_PLUGIN, WorkerSet};
+use crate::node::Node;
 use crate::world::{PluginRequest, World};
 
 /// The number of an invariant, and how it was violated.
@@ -80,6 +81,7 @@ impl DiskChecker {
 
             let still_running = world.nodes.values().find(|other| {
                 other
+                    .kong
                     .running_releases()
                     .any(|release| release == (plugin, &digest))
             });
@@ -115,7 +117,7 @@ impl DiskChecker {
 }
 
 fn check_running_releases(node: &Node, violations: &mut Vec<Violation>) {
-    for (plugin, digest) in node.running_releases() {
+    for (plugin, digest) in node.kong.running_releases() {
         if !node
             .release_dir(plugin, digest)
             .join("handler.lua")
@@ -128,7 +130,7 @@ fn check_running_releases(node: &Node, violations: &mut Vec<Violation>) {
 }
 
 /// The loaded plugins that kctl manages. Only those have a digest.
-fn managed_releases(workers: &WorkerSet) -> impl Iterator<Item = (&PluginName, &Digest)> {
+fn managed_releases(workers: &WorkerSet<Digest>) -> impl Iterator<Item = (&PluginName, &Digest)> {
     workers
         .iter()
         .filter_map(|(plugin, digest)| Some((plugin, digest.as_ref()?)))
@@ -140,8 +142,8 @@ impl World {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
-        let prepared = node.prepared.clone();
-        let loaded = node.loaded.clone();
+        let prepared = node.kong.prepared.clone();
+        let loaded = node.kong.loaded.clone();
 
         let in_use = self.in_use();
         if let Some(plugin) = in_use.difference(&prepared.listed).next() {
@@ -183,7 +185,7 @@ impl World {
             return;
         };
         let mut violations = Vec::new();
-        for (plugin, digest) in managed_releases(&node.loaded) {
+        for (plugin, digest) in managed_releases(&node.kong.loaded) {
             let file = std::fs::read(node.release_dir(plugin, digest).join("handler.lua")).ok();
             if file.is_none() || file.as_ref() != self.releases.get(digest) {
                 violations.push((

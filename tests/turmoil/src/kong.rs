@@ -20,6 +20,7 @@ use kctl_agent_core::gateway::{
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_kong_model::Conf;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
@@ -27,7 +28,7 @@ use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use rand::RngExt as _;
 
-use crate::node::{Conf, Node};
+use crate::node::Node;
 use crate::world::{PluginRequest, SharedWorld, World, lock, now_ms};
 
 /// How long workers of a former configuration keep serving, in milliseconds.
@@ -56,8 +57,9 @@ impl Kong {
         let mut world = lock(&self.world);
         let node = world.node(&self.node);
         let now = now_ms();
-        node.old_worker_sets
-            .retain(|(_, old_workers_end_ms)| *old_workers_end_ms > now);
+        node.kong
+            .old_workers
+            .retain(|old| old.exit_at_ms.is_none_or(|exit| exit > now));
         action(node)
     }
 
@@ -73,7 +75,7 @@ impl Kong {
         let mut world = lock(&self.world);
         let in_use = world.in_use();
         let node = world.node(&self.node);
-        if !node.is_up {
+        if !node.kong.is_up {
             return Err(kong_down());
         }
         let missing_plugins: Vec<_> = in_use
@@ -91,25 +93,30 @@ impl Kong {
     /// Edits kong.conf, and marks each added or removed plugin as unproven.
     fn write_conf(&self, wanted: &WantedPlugins) {
         self.with_node(|node| {
-            let conf = node.conf.edited(wanted);
-            node.unproven
-                .extend(node.conf.listed.symmetric_difference(&conf.listed).cloned());
-            node.conf = conf;
+            let conf = node.kong.conf.edited(wanted);
+            node.unproven.extend(
+                node.kong
+                    .conf
+                    .listed
+                    .symmetric_difference(&conf.listed)
+                    .cloned(),
+            );
+            node.kong.conf = conf;
         });
     }
 
     fn prepare(&self) {
-        self.with_node(|node| node.prepared = node.conf.clone());
+        self.with_node(|node| node.kong.prepare());
     }
 
     fn prepared_conf(&self) -> Conf {
-        self.with_node(|node| node.prepared.clone())
+        self.with_node(|node| node.kong.prepared.clone())
     }
 
     /// Reloads the prepared configuration, and checks the invariants before and after.
     fn reload(&self) {
         let mut world = lock(&self.world);
-        if !world.node(&self.node).is_up {
+        if !world.node(&self.node).kong.is_up {
             return;
         }
         world.check_before_load(&self.node);
@@ -117,7 +124,7 @@ impl Kong {
         let old_workers_end_ms = now_ms() + world.rng.random_range(LINGER_MS);
         let node = world.node(&self.node);
         let is_accepted = node.reload(&in_use, old_workers_end_ms);
-        let loaded: Vec<String> = node.loaded.keys().map(ToString::to_string).collect();
+        let loaded: Vec<String> = node.kong.loaded.keys().map(ToString::to_string).collect();
         world.check_after_load(&self.node);
 
         world.count(if is_accepted {
@@ -149,7 +156,7 @@ impl Kong {
     /// If Kong runs `wanted`, marks all edits as proven and returns true.
     fn try_prove(&self, wanted: &WantedPlugins) -> bool {
         self.with_node(|node| {
-            let is_proven = node.is_proven(wanted);
+            let is_proven = node.kong.matches(wanted);
             if is_proven {
                 node.unproven.clear();
             }
@@ -166,11 +173,11 @@ impl Runtime for Kong {
     }
 
     fn old_workers(&self) -> u32 {
-        self.with_node(|node| u32::try_from(node.old_worker_sets.len()).unwrap_or(u32::MAX))
+        self.with_node(|node| u32::try_from(node.kong.old_workers.len()).unwrap_or(u32::MAX))
     }
 
     async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        if !self.with_node(|node| node.is_proven(wanted)) {
+        if !self.with_node(|node| node.kong.matches(wanted)) {
             return Err(Failure::new(Code::NOT_PROVEN, "something else runs"));
         }
         Ok(())
@@ -231,7 +238,7 @@ impl Changes for Kong {
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
         self.preflight(wanted, Preflight::Parse, &ConfigChecks::new())
             .await?;
-        if self.with_node(|node| node.is_up) {
+        if self.with_node(|node| node.kong.is_up) {
             return Err(Failure::new(
                 Code::KONG_RUNNING,
                 "Kong has started meanwhile",
@@ -254,7 +261,7 @@ impl Changes for Kong {
         if self.try_prove(wanted) {
             return Ok(());
         }
-        let new_conf = self.with_node(|node| node.conf.edited(wanted));
+        let new_conf = self.with_node(|node| node.kong.conf.edited(wanted));
         self.ensure_can_reload(&new_conf)
             .map_err(EnactError::Waiting)?;
 
@@ -309,7 +316,7 @@ impl Changes for Kong {
             lock(&self.world).count("rolled back on a node");
             return Ok(());
         }
-        Err(if self.with_node(|node| node.is_up) {
+        Err(if self.with_node(|node| node.kong.is_up) {
             Failure::new(Code::parse("RELOAD_UNPROVEN"), "not back yet")
         } else {
             kong_down()
@@ -486,7 +493,7 @@ fn find_node_without(world: &World, plugin: &PluginName) -> Option<String> {
     world
         .nodes
         .values()
-        .find(|node| node.is_up && !node.loaded.contains_key(plugin))
+        .find(|node| node.kong.is_up && !node.kong.loaded.contains_key(plugin))
         .map(|node| node.name.clone())
 }
 

@@ -340,7 +340,7 @@ impl Person {
         let can_configure = world
             .nodes
             .values()
-            .any(|node| node.has_admin_api() && node.loaded.contains_key(&self.plugin));
+            .any(|node| node.has_admin_api() && node.kong.loaded.contains_key(&self.plugin));
         if !can_configure {
             return;
         }

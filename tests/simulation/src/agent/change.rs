@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 
 use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_model::Conf;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 
 use super::{AgentEvent, Environment, Process, Reload, plugins_in_use};
-use crate::machine::{Conf, Machine};
+use crate::machine::Machine;
 
 /// The next step of a change of Kong.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,18 +71,18 @@ impl Process {
         env: &mut Environment<'_>,
     ) -> Option<Change> {
         change.next_step = match change.next_step {
-            ChangeStep::Write if machine.matches(&change.wanted) => {
+            ChangeStep::Write if machine.kong.matches(&change.wanted) => {
                 // Kong needs no change.
                 self.record_proof(change);
                 return None;
             }
             ChangeStep::Write => self.write_conf(&change, machine, env)?,
             ChangeStep::Prepare => {
-                machine.prepared = machine.conf.clone();
+                machine.kong.prepare();
                 ChangeStep::Reload
             }
             ChangeStep::Reload => self.reload_for_change(&change, machine, env)?,
-            ChangeStep::Prove if machine.matches(&change.wanted) && !change.should_fail => {
+            ChangeStep::Prove if machine.kong.matches(&change.wanted) && !change.should_fail => {
                 self.record_proof(change);
                 return None;
             }
@@ -89,15 +90,15 @@ impl Process {
             ChangeStep::Prove => ChangeStep::RollbackWrite,
             ChangeStep::RollbackWrite => {
                 let former_plugins = self.rollback_target();
-                if machine.matches(&former_plugins) {
+                if machine.kong.matches(&former_plugins) {
                     self.finish_rollback(&change, env);
                     return None;
                 }
-                machine.conf.edit(&former_plugins);
+                machine.kong.conf.edit(&former_plugins);
                 ChangeStep::RollbackPrepare
             }
             ChangeStep::RollbackPrepare => {
-                machine.prepared = machine.conf.clone();
+                machine.kong.prepare();
                 ChangeStep::RollbackReload
             }
             ChangeStep::RollbackReload => {
@@ -115,17 +116,16 @@ impl Process {
         machine: &mut Machine,
         env: &Environment<'_>,
     ) -> Option<ChangeStep> {
-        if !machine.is_up {
+        if !machine.kong.is_up {
             self.retry_later(change, Code::KONG_DOWN, env.now);
             return None;
         }
-        let mut new_conf = machine.conf.clone();
-        new_conf.edit(&change.wanted);
+        let new_conf = machine.kong.conf.edited(&change.wanted);
         if expects_refusal(machine, &new_conf, env) {
             self.retry_later(change, Code::IN_USE_NOT_ENABLED, env.now);
             return None;
         }
-        machine.conf = new_conf;
+        machine.kong.conf = new_conf;
         Some(ChangeStep::Prepare)
     }
 
@@ -137,14 +137,14 @@ impl Process {
         machine: &mut Machine,
         env: &mut Environment<'_>,
     ) -> Option<ChangeStep> {
-        if !machine.is_up {
+        if !machine.kong.is_up {
             // No reload was sent, so restoring the files is enough.
-            machine.conf.edit(&self.rollback_target());
-            machine.prepared = machine.conf.clone();
+            machine.kong.conf.edit(&self.rollback_target());
+            machine.kong.prepare();
             self.retry_later(change, Code::KONG_DOWN, env.now);
             return None;
         }
-        if !machine.matches(&change.wanted) {
+        if !machine.kong.matches(&change.wanted) {
             self.reload(machine, env);
         }
         Some(ChangeStep::Prove)
@@ -157,10 +157,10 @@ impl Process {
         machine: &mut Machine,
         env: &mut Environment<'_>,
     ) {
-        if machine.is_up && !expects_refusal(machine, &machine.prepared, env) {
+        if machine.kong.is_up && !expects_refusal(machine, &machine.kong.prepared, env) {
             self.reload(machine, env);
         }
-        if machine.matches(&self.rollback_target()) {
+        if machine.kong.matches(&self.rollback_target()) {
             self.finish_rollback(change, env);
             return;
         }
@@ -171,11 +171,11 @@ impl Process {
     }
 
     fn reload(&mut self, machine: &mut Machine, env: &mut Environment<'_>) {
-        let before = machine.loaded.clone();
+        let before = machine.kong.loaded.clone();
         if machine.reload(&plugins_in_use(env.entities)) {
             env.events.push(AgentEvent::Reloaded(Reload {
                 before,
-                after: machine.loaded.clone(),
+                after: machine.kong.loaded.clone(),
                 proven: self.ledger.proven.clone(),
                 spec: self.ledger.spec.clone().map(Box::new),
             }));

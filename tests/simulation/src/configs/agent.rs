@@ -71,7 +71,7 @@ impl Process {
     ) -> bool {
         // A lease that ran out since the last write does not count, even if it was renewed.
         let is_leased = env.now < round.lease_end && self.has_lease(env.now);
-        if !is_leased || !machine.is_up || machine.pid != round.pid {
+        if !is_leased || !machine.kong.is_up || machine.kong.pid != round.pid {
             return self.report_waiting(&round.task, Code::LEASE_LOST);
         }
         round.lease_end = self.lease_until;
@@ -101,7 +101,7 @@ impl Process {
             return;
         };
         match &new_config {
-            Some(config) if !machine.loaded.contains_key(&config.plugin) => {
+            Some(config) if !machine.kong.loaded.contains_key(&config.plugin) => {
                 round
                     .refused
                     .insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
@@ -157,7 +157,7 @@ impl Process {
         if is_in_sync && env.now.since(self.configs.compared_at) < SCAN_EVERY_MS {
             return false;
         }
-        if !machine.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
+        if !machine.kong.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
             return self.report_waiting(&task, Code::LEASE_LOST);
         }
 
@@ -207,7 +207,7 @@ impl Process {
 
         Round {
             task,
-            pid: machine.pid,
+            pid: machine.kong.pid,
             lease_end: self.lease_until,
             write_count: u32::try_from(pending_writes.len()).unwrap(),
             pending_writes,

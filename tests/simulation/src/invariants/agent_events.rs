@@ -18,13 +18,13 @@
 //! files, and a *pod* is an ephemeral node.
 
 use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
+use kctl_kong_model::UNMANAGED_PLUGIN;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Placement, ReleaseRef};
 
 use super::{CheckResult, Checker, Snapshot, Violation, require};
 use crate::agent::{AgentEvent, Reload};
 use crate::control::group;
-use crate::machine::UNMANAGED_PLUGIN;
 use crate::pods::is_pod;
 
 impl Checker {
@@ -313,7 +313,9 @@ fn nodes_lacking_plugin<'a>(
     let dispatched = operation.dispatched_nodes(&[StepKind::Disable, StepKind::Enable]);
     snapshot
         .known_machines()
-        .filter(|(_, machine)| machine.is_up && !machine.loaded.contains_key(&operation.plugin))
+        .filter(|(_, machine)| {
+            machine.kong.is_up && !machine.kong.loaded.contains_key(&operation.plugin)
+        })
         .map(|(node, _)| node)
         .filter(move |node| {
             dispatched.contains(*node) && !joined_after_its_steps(operation, node, snapshot)

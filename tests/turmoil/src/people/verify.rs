@@ -79,11 +79,11 @@ impl Person {
     /// Whether the node runs, lists and stores exactly `release`, or with `None` nothing of the
     /// plugin.
     fn has_converged(&self, node: &Node, release: Option<Digest>) -> bool {
-        let loaded = node.loaded.get(&self.plugin).copied().flatten();
-        node.is_up
+        let loaded = node.kong.loaded.get(&self.plugin).copied().flatten();
+        node.kong.is_up
             && loaded == release
-            && node.conf.listed.contains(&self.plugin) == release.is_some()
-            && node.conf == node.prepared
+            && node.kong.conf.listed.contains(&self.plugin) == release.is_some()
+            && node.kong.conf == node.kong.prepared
             && node.stored_releases(&self.plugin) == BTreeSet::from_iter(release)
     }
 }

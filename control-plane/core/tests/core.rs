@@ -5,8 +5,8 @@
 //! must have nothing left to propose. A failure prints its seed:
 //! `CORE_SEED=<n> cargo test -p kctl-core --test core` replays only that run.
 //!
-//! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file
-//! tests the plain course of installs and removals, and each other module tests one topic.
+//! `world`, `admission`, `people` and `pods` are fixtures; read the top of `core/world.rs` first.
+//! This file tests the plain course of installs and removals, and each other module one topic.
 //!
 //! `World::new(seed, nodes)` makes the group, and `run(n)` lets `n` rounds of 250 ms pass. `finish`
 //! ends all faults and runs the operation to its end. A *broken* node loads no new release, and a
@@ -15,6 +15,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "core/admission.rs"]
+mod admission;
 #[path = "core/batch.rs"]
 mod batch;
 #[path = "core/configs.rs"]

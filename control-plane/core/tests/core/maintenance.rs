@@ -917,8 +917,9 @@ fn operations_end_after_random_changes_of_nodes() {
             }
 
             // In the second half, a finished install is followed by a removal.
+            let has_staying_node = world.state.nodes.values().any(Node::is_staying);
             if round > 300
-                && !world.nodes().is_empty()
+                && has_staying_node
                 && world.phase() == Phase::Succeeded
                 && world.operation().kind == OperationKind::Install
             {

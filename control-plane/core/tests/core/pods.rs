@@ -9,35 +9,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kctl_admission::Decision;
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use kctl_core::rollout::fleet::{AgentReport, Fleet, find_reject_reason};
 use kctl_core::rollout::lease::LEASE_MS;
+use kctl_core::rollout::plan;
 use kctl_core::rollout::waiting::WaitingOn;
-use kctl_core::rollout::{plan, runbook};
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_core::state::model::NodeFacts;
-use kctl_core::state::operation::{
-    Intervention, Operation, OperationKind, Policy, RequestKey, Step,
-};
+use kctl_core::state::operation::{Intervention, Operation, Policy, RequestKey, TrafficCheck};
 use kctl_core::state::target::Target;
 use kctl_core::state::{
     CONTROL_PLANE, ClusterState, Command, apply_by, invariants, plan_registration,
 };
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1;
 use kctl_shared::spec::{
-    EntityReport, KongFacts, KongState, NodeStatus, PluginSpec, PluginStatus, Stage,
+    EntityReport, FoundPlugin, KongFacts, KongState, NodeStatus, PluginSpec, PluginStatus, Stage,
 };
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 
-use crate::world::{World, group, log_stamp};
+use crate::admission::{PLUGIN, Request, digest_of, empty_release, expect_operation, sources};
+use crate::world::{group, log_stamp};
 
 pub const PERSON: &str = "alice";
 pub const FORGET_AFTER_MS: u64 = 60_000;
+const VERSION: &str = "1.0.0";
 const ROUND_MS: u64 = 500;
 
 /// Whether another agent is connected under the name that a pod asks for.
@@ -59,8 +64,8 @@ pub struct Pods {
     /// Policy and target of the next operation.
     pub policy: Policy,
     pub target: Target,
-    /// The newest operation as it was requested.
-    requested: Operation,
+    /// The newest operation.
+    current: OperationId,
     /// The log index of the latest command.
     index: u64,
 }
@@ -105,12 +110,6 @@ fn fulfil(spec: PluginSpec) -> PluginStatus {
 
 impl Pods {
     pub fn new(names: &[&str]) -> Self {
-        // Borrow a release and a template for operations from a `World`.
-        let mut world = World::new(0, 1);
-        world.install("1.0.0");
-        let requested = world.operation().clone();
-
-        let waves = ["1", "100%"].map(str::to_owned).to_vec();
         let mut pods = Self {
             state: ClusterState::at_supported_level(),
             fleet: Fleet::default(),
@@ -118,16 +117,13 @@ impl Pods {
             running: BTreeMap::new(),
             waiting: Vec::new(),
             changes: 0,
-            policy: Policy {
-                waves,
-                ..requested.policy.clone()
-            },
+            policy: Policy::default(),
             target: Target::AllNodes,
             index: 0,
-            requested,
+            current: OperationId::default(),
         };
         pods.apply_as_person(Command::RegisterRelease {
-            release: world.state.releases[&pods.requested.release].clone(),
+            release: empty_release(pods.plugin(), VERSION, digest_of(VERSION), pods.now),
         });
         names.iter().for_each(|name| pods.start(name));
         pods
@@ -275,51 +271,64 @@ impl Pods {
     }
 
     pub fn plugin(&self) -> PluginName {
-        self.requested.plugin.clone()
+        PluginName::parse(PLUGIN).unwrap()
     }
 
     pub fn install(&mut self) {
-        let steps = runbook::install(&self.state, &self.targets(), &self.policy.waves).unwrap();
-        self.request(OperationKind::Install, steps);
+        let request = self.request().install(VERSION);
+        self.start_operation(kctl_admission::install(self.sources(), &request));
     }
 
-    /// Starts the dry run of an install on this pod.
+    /// Starts the dry run of a first install on this pod. A rehearsal needs other code to compare with,
+    /// so the pod reports a copy of the plugin that was installed by hand.
     pub fn start_dry_run(&mut self, name: &str) {
+        let copy = FoundPlugin {
+            plugin: self.plugin(),
+            version: String::new(),
+            digest: None,
+            dir: String::new(),
+            loaded: true,
+            placed: None,
+            external: false,
+            set_nginx: false,
+            server: None,
+        };
+        self.report_all();
+        let report = self.fleet.reports.get_mut(&node(name)).unwrap();
+        report.status.found.push(copy);
+        report.build.level = Some(Level::SUPPORTED);
+
         self.policy.rehearsal_only = true;
-        self.request(OperationKind::Install, runbook::rehearse(&node(name)));
+        self.policy.traffic = TrafficCheck::Enforce;
+        let request = v1::InstallRequest {
+            adopt: true,
+            ..self.request().install(VERSION)
+        };
+        self.start_operation(kctl_admission::install(self.sources(), &request));
     }
 
     pub fn remove(&mut self) {
-        let steps = runbook::remove(&self.state, &self.targets(), &self.policy.waves).unwrap();
-        self.request(OperationKind::Remove, steps);
+        let request = self.request().remove();
+        self.start_operation(kctl_admission::remove(self.sources(), &request));
     }
 
-    fn targets(&self) -> Vec<NodeId> {
-        let nodes = self
-            .state
-            .nodes
-            .iter()
-            .filter(|(id, record)| record.is_staying() && self.target.includes(id));
-        nodes.map(|(id, _)| id.clone()).collect()
+    fn request(&self) -> Request<'_> {
+        Request {
+            serial: self.index,
+            target: &self.target,
+            waves: &["1", "100%"],
+            policy: self.policy.clone(),
+        }
     }
 
-    fn request(&mut self, kind: OperationKind, steps: Vec<Step>) {
-        let request_id = format!("op-{}", self.changes);
-        let id = OperationId::new(&request_id);
-        let policy = self.policy.clone();
-        let target = self.target.clone();
-        self.requested = Operation {
-            id,
-            request_id,
-            kind,
-            steps,
-            policy,
-            target,
-            ..self.requested.clone()
-        };
-        self.apply_as_person(Command::StartOperation {
-            operation: Box::new(self.requested.clone()),
-        });
+    fn sources(&self) -> ViewSources<'_> {
+        sources(&self.state, &self.fleet, self.now)
+    }
+
+    fn start_operation(&mut self, decision: Result<Decision, Fault>) {
+        let operation = expect_operation(decision);
+        self.current = operation.id.clone();
+        self.apply_as_person(Command::StartOperation { operation });
     }
 
     #[track_caller]
@@ -329,7 +338,7 @@ impl Pods {
             body: String::new(),
         };
         self.apply_as_person(Command::Intervene {
-            operation: self.requested.id.clone(),
+            operation: self.current.clone(),
             request,
             reason: "because".into(),
             what,
@@ -337,7 +346,7 @@ impl Pods {
     }
 
     pub fn operation(&self) -> &Operation {
-        &self.state.operations[&self.requested.id]
+        &self.state.operations[&self.current]
     }
 
     /// Whether the node's spec enables the plugin.

@@ -283,7 +283,7 @@ fn an_undo_or_a_hold_ends_a_dry_run_without_its_node() {
         |world| world.change_group(GroupChange::Hold).unwrap(),
         |world| {
             world
-                .change_node(&node(0), NodeChange::Hold { drain: false })
+                .change_node(&node(CANARY), NodeChange::Hold { drain: false })
                 .unwrap()
         },
     ];
@@ -294,11 +294,11 @@ fn an_undo_or_a_hold_ends_a_dry_run_without_its_node() {
         ] {
             let mut world = start_dry_run(&failed());
             world.run_until("the phase", |world| world.phase() == phase);
-            world.freeze(0);
+            world.freeze(CANARY);
             cause(&mut world);
             world.run(2);
             assert_eq!(world.phase(), end);
-            let spec = node_spec(&world.state, &node(0));
+            let spec = node_spec(&world.state, &node(CANARY));
             assert!(spec.plugins.values().all(|plugin| plugin.staged.len() == 1));
         }
     }
@@ -349,6 +349,7 @@ fn an_upgrade_that_could_store_no_rehearsal_says_so_in_its_preflight() {
     let mut world = World::new(1, NODES);
     world.install("1.0.0");
     world.finish();
+    world.state.feature_level = Level::FOUR;
     world.policy.traffic = TrafficCheck::Enforce;
     world.install("2.0.0");
     world.run_until("the first wave", has_reloaded);

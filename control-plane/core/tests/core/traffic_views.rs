@@ -2,27 +2,15 @@
 //! warnings about blind spots. Each test edits the reports that the leader has.
 
 use kctl_core::rollout::route_watches::operation_key;
-use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::operation::{Phase, TrafficCheck};
 use kctl_shared::route_table::RouteTable;
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::timeline::{Counts, Slice};
 use kctl_shared::traffic::TrafficReport;
-use kctl_views::ViewSources;
 
 use crate::world::{World, node};
 
 const NODES: usize = 3;
-
-fn views(world: &World) -> ViewSources<'_> {
-    static NO_WAITS: WaitingReport = WaitingReport::new();
-    ViewSources {
-        state: &world.state,
-        fleet: &world.fleet,
-        report: &NO_WAITS,
-        now: world.now,
-    }
-}
 
 fn report_of(world: &mut World, n: usize) -> &mut TrafficReport {
     let report = world.fleet.reports.get_mut(&node(n)).unwrap();
@@ -40,7 +28,7 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
     world.install("1.0.0");
     world.run_until("the pause", |world| world.phase() == Phase::Paused);
     world.run(8);
-    let table = RouteTable::new(&views(&world).operation(world.operation()));
+    let table = RouteTable::new(&world.sources().operation(world.operation()));
     assert!(table.notes[0].starts_with("no figures by route: "));
 
     // Route 1 has the fewest requests, and route 10 the most.
@@ -74,7 +62,7 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
         });
     }
 
-    let view = views(&world).operation(world.operation());
+    let view = world.sources().operation(world.operation());
     let table = RouteTable::new(&view);
     let titles: Vec<_> = table.rows.iter().map(|row| &row.title).collect();
     assert_eq!(titles[..4], ["all 13 routes", "r1", "r10 *", "r9"]);
@@ -92,8 +80,8 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
 
 #[test]
 fn a_change_warns_once_of_the_blind_spots_that_matter() {
-    let warnings = |world: &World| views(world).warnings(world.operation());
-    let attention = |world: &World| views(world).status(Default::default()).attention;
+    let warnings = |world: &World| world.sources().warnings(world.operation());
+    let attention = |world: &World| world.sources().status(Default::default()).attention;
     let mut world = World::new(1, NODES);
     world.policy.traffic = TrafficCheck::Enforce;
     world.install("1.0.0");
@@ -133,5 +121,5 @@ fn a_change_warns_once_of_the_blind_spots_that_matter() {
 
     let mut unchecked = world.operation().clone();
     unchecked.policy.traffic = TrafficCheck::Off;
-    assert!(views(&world).warnings(&unchecked).is_empty());
+    assert!(world.sources().warnings(&unchecked).is_empty());
 }

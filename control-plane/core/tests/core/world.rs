@@ -1,5 +1,5 @@
-//! The fixture of most tests: one group of model agents around the real `apply`, `node_spec` and
-//! `plan`.
+//! The fixture of most tests: one group of model agents around the real admission, `apply`,
+//! `node_spec` and `plan`.
 //!
 //! The nodes are `n0`, `n1`, …, and every third one has no Admin API. The only plugin is `golden`,
 //! and an *entity* is one of its configurations in Kong. In each *round*, every agent takes one
@@ -39,10 +39,10 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
-use kctl_views::ViewSources;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::admission::PLUGIN;
 use agent::{Agent, Vault};
 
 pub use agent::Route;
@@ -96,19 +96,16 @@ pub struct World {
     pub(crate) pending_failures: Vec<StepKind>,
     /// Every command is proposed twice, and agents act twice.
     pub(crate) twice: bool,
-    /// The removal that the next install undoes.
-    removal_to_undo: Option<Revision>,
     /// Method of the next install.
     pub method: Method,
-    /// Policy of the next operation. The world overrides the waves, `max_parallel`, `max_failures`
-    /// and the node deadline.
+    /// Policy of the next operation; see [`crate::admission::Request::policy`].
     pub policy: Policy,
     /// Whether the next upgrades are rehearsed.
     rehearses: bool,
 }
 
 fn plugin() -> PluginName {
-    PluginName::parse("golden").unwrap()
+    PluginName::parse(PLUGIN).unwrap()
 }
 
 pub fn group() -> GroupName {
@@ -161,7 +158,6 @@ impl World {
             injected_faults: Vec::new(),
             pending_failures: Vec::new(),
             twice: false,
-            removal_to_undo: None,
             method: Method::Store,
             policy: Policy::default(),
             rehearses: false,
@@ -251,13 +247,6 @@ impl World {
             .unwrap_or_default()
     }
 
-    fn installed_method(&self) -> Method {
-        self.state
-            .plugin(&group(), &plugin())
-            .map(|installed| installed.method.clone())
-            .unwrap_or_default()
-    }
-
     pub fn operation(&self) -> &Operation {
         &self.state.operations[&self.current]
     }
@@ -302,13 +291,7 @@ impl World {
 
     /// The conditions of all nodes: node and code.
     pub fn conditions(&self) -> BTreeSet<(String, String)> {
-        let report = Default::default();
-        let sources = ViewSources {
-            state: &self.state,
-            fleet: &self.fleet,
-            report: &report,
-            now: self.now,
-        };
+        let sources = self.sources();
         let views = sources.node_ids().into_iter().map(|id| sources.node(&id));
         views
             .flat_map(|view| {

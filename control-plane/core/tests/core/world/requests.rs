@@ -2,28 +2,31 @@
 //!
 //! A request only starts an operation. No round passes until the test runs some.
 //!
-//! `runbook` expands a request into the steps of its operation. A removal's *detach* step deletes
+//! The real admission turns a request into its operation. A removal's *detach* step deletes
 //! the plugin's configurations in Kong, its *entities*; an undo's *attach* step re-creates them. A
 //! `String` error is the code with which the state machine rejects a command.
 
 use std::collections::BTreeMap;
 
+use kctl_admission::Decision;
 use kctl_core::rollout::runbook;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::Release;
-use kctl_core::state::operation::{
-    Operation, OperationKind, Phase, Policy, Rehearsal, Step, StepKind,
-};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
 use kctl_core::state::target::Target;
 use kctl_core::state::{ClusterState, Command, apply, ensure_no_conflict};
 use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 
 use super::{AdminApi, World, group, log_stamp, node, plugin};
+use crate::admission::{Request, digest_of, empty_release, expect_operation, sources};
 
 /// The wave number of a step that belongs to no wave.
 const NO_WAVE: u32 = 0;
@@ -31,26 +34,19 @@ const NO_WAVE: u32 = 0;
 impl World {
     /// Starts an install or upgrade on all nodes.
     pub fn install(&mut self, version: &str) {
-        let digest = Digest::of(version.as_bytes());
+        let digest = digest_of(version);
         let release = Release {
             provisional: self.policy.rehearsal_only,
             ..empty_release(plugin(), version, digest, self.now)
         };
         assert!(self.propose(Command::RegisterRelease { release }));
-        let previous = self.installed_release();
-        let nodes = self.nodes();
-        let waves = self.waves();
-        let steps = if self.policy.rehearsal_only {
-            runbook::rehearse(&nodes[0])
-        } else {
-            runbook::install(&self.state, &nodes, &waves).unwrap()
+        let request = v1::InstallRequest {
+            method: self.method.name().into(),
+            place: self.method.directory().into(),
+            make: self.method.uses_make(),
+            ..self.request().install(version)
         };
-        let kind = if previous.is_some() {
-            OperationKind::Upgrade
-        } else {
-            OperationKind::Install
-        };
-        self.start_operation(kind, digest, previous, steps, waves);
+        self.start_operation(kctl_admission::install(self.sources(), &request));
     }
 
     /// Has upgrades rehearsed from now on, with this result on any node.
@@ -72,14 +68,11 @@ impl World {
     /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin
     /// API.
     pub fn remove_with_outdated_steps(&mut self, changes: &[(NodeId, AdminApi)]) {
-        let release = self.installed_release().unwrap();
-        let nodes = self.nodes();
-        let waves = self.waves();
-        let steps = runbook::remove(&self.state, &nodes, &waves).unwrap();
+        let decision = kctl_admission::remove(self.sources(), &self.request().remove());
         for (node, admin_api) in changes {
             self.report_admin_api(node, *admin_api);
         }
-        self.start_operation(OperationKind::Remove, release, None, steps, waves);
+        self.start_operation(decision);
     }
 
     /// Returns a removal to its detach step, with steps that were expanded before another node
@@ -112,20 +105,10 @@ impl World {
         }
     }
 
-    /// Undoes the newest removal: installs the plugin again and re-creates the deleted entities.
+    /// Undoes the plugin's last change. After a removal, this also re-creates the deleted entities.
     pub fn undo(&mut self) {
-        let removal = self.history().last().unwrap().clone();
-        let nodes = self.nodes();
-        let waves = self.waves();
-        let mut steps = runbook::install(&self.state, &nodes, &waves).unwrap();
-        if !removal.entities.is_empty() {
-            steps.push(attach_step());
-        }
-        self.method = removal.method.clone();
-        let release = removal.release;
-        // `start_operation` takes the entities to re-create from here.
-        self.removal_to_undo = Some(removal);
-        self.start_operation(OperationKind::Install, release, None, steps, waves);
+        let request = self.request().undo();
+        self.start_operation(kctl_admission::undo(self.sources(), &request));
     }
 
     /// The code that rejects an undo with other entities than the removal deleted.
@@ -169,21 +152,24 @@ impl World {
 
     /// The code that would reject an install of `version`, if any. Changes nothing.
     pub fn install_rejection(&self, version: &str) -> Option<String> {
-        self.dry_run_upgrade(version, |operation| operation.allow_downgrade = false)
+        self.dry_run_upgrade(v1::InstallRequest {
+            allow_downgrade: false,
+            ..self.request().install(version)
+        })
     }
 
     /// Like [`Self::install_rejection`], with `--allow-downgrade`.
     pub fn downgrade_rejection(&self, version: &str) -> Option<String> {
-        self.dry_run_upgrade(version, |operation| operation.allow_downgrade = true)
+        self.dry_run_upgrade(self.request().install(version))
     }
 
-    fn dry_run_upgrade(
-        &self,
-        version: &str,
-        adjust: impl FnOnce(&mut Operation),
-    ) -> Option<String> {
-        let digest = Digest::of(version.as_bytes());
-        let mut operation = Operation {
+    /// Tries the request on admission, and a matching operation on `apply`. Both must agree, because
+    /// the state can change between them.
+    fn dry_run_upgrade(&self, request: v1::InstallRequest) -> Option<String> {
+        let version = &request.version;
+        let digest = digest_of(version);
+        let operation = Operation {
+            allow_downgrade: request.allow_downgrade,
             id: OperationId::new(format!("try {version}")),
             request_id: format!("try {version}"),
             kind: OperationKind::Upgrade,
@@ -192,7 +178,6 @@ impl World {
             steps: vec![Step::new(StepKind::Stage, NO_WAVE, self.nodes())],
             ..self.operation().clone()
         };
-        adjust(&mut operation);
 
         let mut state = self.state.clone();
         let mut release = state.releases.values().next().unwrap().clone();
@@ -200,13 +185,14 @@ impl World {
         release.digest = digest;
         state.releases.insert(digest, release);
 
+        let admitted = kctl_admission::install(sources(&state, &self.fleet, self.now), &request);
         let at = log_stamp(self.index + 1, self.now);
         let command = Command::StartOperation {
             operation: Box::new(operation),
         };
-        apply(&mut state, at, command)
-            .err()
-            .map(|rejection| rejection.code.to_string())
+        let code = apply(&mut state, at, command).err().map(|fault| fault.code);
+        assert_eq!(admitted.err().map(|fault| fault.code), code);
+        code.map(|code| code.to_string())
     }
 
     /// A copy of the state in which the installed release brings this module.
@@ -221,81 +207,33 @@ impl World {
         self.state.plugin(&group(), &plugin())?.release
     }
 
-    fn waves(&self) -> Vec<String> {
-        ["1", "25%", "100%"].map(str::to_owned).to_vec()
+    /// The next request, for all nodes.
+    pub fn request(&self) -> Request<'static> {
+        let mut policy = self.policy.clone();
+        // Only an upgrade that is checked on traffic is rehearsed.
+        if self.rehearses {
+            policy.traffic = TrafficCheck::Enforce;
+        }
+        Request {
+            serial: self.index,
+            target: &Target::AllNodes,
+            waves: &["1", "25%", "100%"],
+            policy,
+        }
     }
 
-    /// Builds the operation as the API would, starts it, and makes it the current one.
-    fn start_operation(
-        &mut self,
-        kind: OperationKind,
-        release: Digest,
-        previous: Option<Digest>,
-        steps: Vec<Step>,
-        waves: Vec<String>,
-    ) {
-        let id = format!("op-{}", self.index);
-        let previous_method = self.installed_method();
-        if kind == OperationKind::Remove {
-            self.method = previous_method.clone();
-        }
-        let undone = self.removal_to_undo.take();
-        let operation = Operation {
-            id: OperationId::new(&id),
-            kind,
-            plugin: plugin(),
-            group: group(),
-            target: Target::AllNodes,
-            release,
-            version: String::new(),
-            previous_version: String::new(),
-            previous,
-            policy: Policy {
-                waves,
-                max_parallel: 2,
-                max_failures: 0,
-                node_deadline_ms: 600_000,
-                ..self.policy.clone()
-            },
-            request_id: id.clone(),
-            request_body: "b".into(),
-            reason: String::new(),
-            created_at: self.now,
-            finished_at: None,
-            phase: Phase::Pending,
-            error: None,
-            steps,
-            cursor: 0,
-            applier: None,
-            entities: undone
-                .as_ref()
-                .map(|revision| revision.entities.clone())
-                .unwrap_or_default(),
-            rerecorded: 0,
-            method: self.method.clone(),
-            previous_method,
-            adopt: false,
-            set_nginx: false,
-            previous_set_nginx: false,
-            interventions: Default::default(),
-            saved: undone
-                .as_ref()
-                .map(|revision| revision.saved.clone())
-                .unwrap_or_default(),
-            refused: BTreeMap::new(),
-            undo_to: undone.map(|revision| revision.number),
-            batch: None,
-            allow_downgrade: true,
-            force_config: false,
-            churn: None,
-            rehearsal: (self.rehearses && kind == OperationKind::Upgrade).then_some(Rehearsal::Due),
-        };
-        let command = Command::StartOperation {
-            operation: Box::new(operation),
-        };
+    pub fn sources(&self) -> ViewSources<'_> {
+        sources(&self.state, &self.fleet, self.now)
+    }
+
+    /// Starts the admitted operation, and makes it the current one.
+    #[track_caller]
+    pub fn start_operation(&mut self, decision: Result<Decision, Fault>) {
+        let operation = expect_operation(decision);
+        self.current = operation.id.clone();
+        let command = Command::StartOperation { operation };
         assert!(self.propose(command.clone()));
         self.assert_retry_changes_nothing(command);
-        self.current = OperationId::new(id);
     }
 
     /// Proposes `command` a second time. Only the state's clock may move.
@@ -333,28 +271,6 @@ pub fn module_conflict(
 
 fn attach_step() -> Step {
     Step::new(StepKind::Attach, NO_WAVE, [])
-}
-
-fn empty_release(
-    plugin: PluginName,
-    version: &str,
-    digest: Digest,
-    registered_at: Timestamp,
-) -> Release {
-    Release {
-        plugin,
-        version: version.into(),
-        digest,
-        files: Vec::new(),
-        registered_at,
-        retained: false,
-        provisional: false,
-        signatures: Default::default(),
-        origin: None,
-        libraries: Vec::new(),
-        extras: Vec::new(),
-        nginx: Vec::new(),
-    }
 }
 
 fn module_file(path: &str, content: &str) -> FileEntry {

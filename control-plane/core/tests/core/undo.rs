@@ -9,6 +9,7 @@
 
 use kctl_core::state::history::KEPT_REVISIONS;
 use kctl_core::state::operation::{OperationKind, Phase};
+use kctl_shared::rehearsal::RehearsalReport;
 
 use crate::people::ActionCounts;
 use crate::world::World;
@@ -156,4 +157,20 @@ fn a_pinned_plugin_keeps_its_version_until_it_is_unpinned() {
 
     world.pin(None).unwrap();
     assert_eq!(world.install_rejection("2.0.0"), None);
+}
+
+#[test]
+fn a_repeated_undo_leaves_a_later_dry_run_alone_even_with_an_upper_case_id() {
+    let mut world = world_after_removal(1);
+    let mut undo = world.request().undo();
+    undo.request_id.make_ascii_uppercase();
+    world.start_operation(kctl_admission::undo(world.sources(), &undo));
+    world.finish();
+
+    world.rehearse_with(&RehearsalReport::default());
+    world.policy.rehearsal_only = true;
+    world.install("2.0.0");
+
+    let obstacle = kctl_admission::obstacle_to_undo(world.sources(), &undo).unwrap();
+    assert!(obstacle.is_none(), "{obstacle:?}");
 }

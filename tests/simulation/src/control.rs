@@ -22,6 +22,7 @@ use kctl_inventory::{Inventory, SessionHandle};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 
 use super::invariants::Violation;
 
@@ -132,6 +133,18 @@ impl Member {
 
     pub fn clock(&self, now: Timestamp) -> Timestamp {
         now.plus_ms(self.ahead_ms)
+    }
+
+    /// Gives `read` all that this member knows when it admits a request.
+    pub fn view<R>(&self, now: Timestamp, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
+        self.inventory.with_fleet(|fleet| {
+            read(ViewSources {
+                state: &self.state,
+                fleet,
+                report: &Default::default(),
+                now: self.clock(now),
+            })
+        })
     }
 
     /// Applies the entries that the member has not applied yet.

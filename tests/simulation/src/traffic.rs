@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use kctl_agent_core::reconcile::AgentPolicy;
-use kctl_core::state::Command;
-use kctl_core::state::operation::{Phase, StepKind, TrafficCheck};
+use kctl_core::state::operation::{Phase, StepKind};
 use kctl_kong_model::OldWorkers;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::NodeSpec;
+use kctl_shared::proto::v1;
+use kctl_shared::spec::{NodeSpec, Purpose};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::{TrafficReport, WATCH_MS, Watch};
@@ -32,13 +32,18 @@ const HARMFUL_VERSION: u32 = 102;
 const REQUEST_INTERVAL_MS: u64 = 50;
 /// Rounds of traffic before each change.
 const BASELINE_ROUNDS: usize = 12;
+/// Enough rounds for a first wave to load a release, and for its harm to become clear.
+const ROUNDS_UNTIL_HARM: usize = 30;
+/// Longer than those rounds.
+const LONG_BAKE_MS: u64 = 3_600_000;
 /// Rounds between the start of a change and the outage of the upstream.
 const ROUNDS_UNTIL_OUTAGE: u64 = 4;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum Change {
     UpgradeTo(u32),
     Remove,
+    Undo,
 }
 
 /// The clients of a node, and what its agent measures.
@@ -135,7 +140,7 @@ impl Clients {
 }
 
 impl World {
-    /// Runs four watched operations in a row, and checks how each ends.
+    /// Runs several operations in a row, and checks how each ends.
     pub fn change_under_traffic(&mut self) -> Result<(), Violation> {
         // Telling an outage from a harmful change takes a second node to compare with.
         if self.pods.are_enabled() || self.nodes.len() < 2 {
@@ -149,6 +154,8 @@ impl World {
         self.remove_required_plugin()?;
         self.roll_back_beside_websockets()
             .map_err(|violation| Violation::new("I24", violation.detail))?;
+        self.undo_running_harmful_upgrade()?;
+        self.undo_finished_harmful_upgrade()?;
         self.count("changes under traffic");
         Ok(())
     }
@@ -231,6 +238,38 @@ impl World {
         self.converge()
     }
 
+    /// An undo must abort an unchecked upgrade that harms clients, although that locks the plugin.
+    fn undo_running_harmful_upgrade(&mut self) -> Result<(), Violation> {
+        let policy = v1::RolloutPolicy {
+            bake_ms: LONG_BAKE_MS,
+            ..unchecked_policy()
+        };
+        self.serve(&Clients::default())?;
+        let upgrade = self.begin(Change::UpgradeTo(HARMFUL_VERSION), policy)?;
+        self.run_rounds(ROUNDS_UNTIL_HARM)?;
+
+        self.begin(Change::Undo, Default::default())?;
+        self.expect_end(&upgrade, Phase::Aborted, "an undo during harm")
+    }
+
+    /// The undo of a release that fails all requests must be a rescue, and succeed.
+    fn undo_finished_harmful_upgrade(&mut self) -> Result<(), Violation> {
+        self.serve(&Clients::default())?;
+        let upgrade = self.begin(Change::UpgradeTo(HARMFUL_VERSION), unchecked_policy())?;
+        self.expect_end(&upgrade, Phase::Succeeded, "no check on traffic")?;
+        self.run_rounds(BASELINE_ROUNDS)?;
+
+        let undo = self.begin(Change::Undo, Default::default())?;
+        self.expect_end(&undo, Phase::Succeeded, "harm on every node")?;
+        match self.cluster.operations[&undo].policy.purpose {
+            Purpose::Rescue => Ok(()),
+            other => Err(Violation::new(
+                "I24",
+                format!("{undo} ended harm, but as a {other:?}"),
+            )),
+        }
+    }
+
     /// Runs a watched operation while every node has these clients. It must end in `phase`.
     fn expect_outcome(
         &mut self,
@@ -239,52 +278,81 @@ impl World {
         phase: Phase,
         situation: &str,
     ) -> Result<OperationId, Violation> {
+        self.serve(&clients)?;
+        let id = self.begin(change, watched_policy())?;
+        self.expect_end(&id, phase, situation)?;
+        Ok(id)
+    }
+
+    /// Gives every node these clients, and lets their traffic build a baseline.
+    fn serve(&mut self, clients: &Clients) -> Result<(), Violation> {
         for node in self.nodes.values_mut() {
             node.machine.clients = Some(Clients {
                 workers: node.machine.kong.loaded.clone(),
                 ..clients.clone()
             });
         }
-        for _ in 0..BASELINE_ROUNDS {
+        self.run_rounds(BASELINE_ROUNDS)
+    }
+
+    fn run_rounds(&mut self, rounds: usize) -> Result<(), Violation> {
+        for _ in 0..rounds {
             self.run_round()?;
         }
+        Ok(())
+    }
 
-        let id = OperationId::new(format!("watched-{}", self.next_serial()));
-        let options = RequestOptions {
-            id: id.clone(),
-            now: self.now,
-            waves: vec!["1".into()],
-            max_parallel: 1,
-            node_deadline_ms: 60_000,
-        };
-        let commands = match change {
-            Change::UpgradeTo(version) => {
-                requests::install(&self.cluster, &plugin(TESTED_PLUGIN), version, &options)
-            }
-            Change::Remove => requests::remove(&self.cluster, &plugin(TESTED_PLUGIN), &options),
-        };
-        let mut commands = commands
-            .ok_or_else(|| Violation::new("serves", format!("no request with {situation}")))?;
-        if let Some(Command::StartOperation { operation }) = commands.last_mut() {
-            operation.policy.traffic = TrafficCheck::Enforce;
-        }
+    /// Sends the request to the leader, which must accept it.
+    fn begin(
+        &mut self,
+        change: Change,
+        policy: v1::RolloutPolicy,
+    ) -> Result<OperationId, Violation> {
+        let options = RequestOptions::new(self.next_serial(), policy);
+        let plugin = plugin(TESTED_PLUGIN);
+        let commands = self.members[self.leader].view(self.now, |sources| match change {
+            Change::UpgradeTo(version) => requests::install(sources, &plugin, version, &options),
+            Change::Remove => requests::remove(sources, &plugin, &options),
+            Change::Undo => requests::undo(sources, &plugin, &options),
+        });
+        let commands =
+            commands.ok_or_else(|| Violation::new("serves", format!("{change:?} was rejected")))?;
         self.propose(self.leader, commands, None);
-        self.converge()?;
+        Ok(options.id)
+    }
 
-        let outcome = self
-            .cluster
-            .operations
-            .get(&id)
-            .map(|operation| (operation.phase, operation.error.clone()));
-        if outcome
-            .as_ref()
-            .is_some_and(|(outcome, _)| *outcome == phase)
-        {
-            return Ok(id);
+    fn expect_end(
+        &mut self,
+        id: &OperationId,
+        phase: Phase,
+        situation: &str,
+    ) -> Result<(), Violation> {
+        self.converge()?;
+        let operation = self.cluster.operations.get(id);
+        if operation.is_some_and(|operation| operation.phase == phase) {
+            return Ok(());
         }
+        let outcome = operation.map(|operation| (operation.phase, &operation.error));
         Err(Violation::new(
             "I22",
             format!("with {situation}, {id} ended as {outcome:?}"),
         ))
+    }
+}
+
+/// One node at a time, of which the first is a wave of its own.
+fn watched_policy() -> v1::RolloutPolicy {
+    v1::RolloutPolicy {
+        waves: vec!["1".into()],
+        max_parallel: "1".into(),
+        node_deadline_ms: 60_000,
+        ..Default::default()
+    }
+}
+
+fn unchecked_policy() -> v1::RolloutPolicy {
+    v1::RolloutPolicy {
+        no_traffic_check: true,
+        ..watched_policy()
     }
 }

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::{ClusterState, Command};
+use kctl_core::state::Command;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
 use rand::RngExt as _;
 
 use super::control::group;
@@ -20,26 +22,28 @@ const UNDO_CHANCE: f64 = 0.15;
 const BATCH_CHANCE: f64 = 0.25;
 
 impl World {
-    fn random_options(&mut self, member: usize) -> RequestOptions {
+    fn random_options(&mut self) -> RequestOptions {
         let serial = self.next_serial();
         let waves: &[&str] = match self.rng.random_range(0..3) {
             0 => &["100%"],
             1 => &["1", "100%"],
             _ => &["1", "25%", "100%"],
         };
-        RequestOptions {
-            id: OperationId::new(format!("op-{serial}")),
-            now: self.members[member].clock(self.now),
+        let policy = v1::RolloutPolicy {
             waves: waves.iter().map(|w| (*w).to_owned()).collect(),
-            max_parallel: self.rng.random_range(1..=2),
+            max_parallel: self.rng.random_range(1..=2_usize).to_string(),
             node_deadline_ms: [20_000, 60_000, 600_000][self.rng.random_range(0..3)],
-        }
+            // Nodes have clients only in `traffic.rs`.
+            no_traffic_check: true,
+            ..Default::default()
+        };
+        RequestOptions::new(serial, policy)
     }
 
     /// Sends a random request to this member. Returns the operation's id, if the request was
     /// possible.
     pub fn request(&mut self, member: usize) -> Option<OperationId> {
-        let options = self.random_options(member);
+        let options = self.random_options();
         let plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
         let version = self.rng.random_range(VERSIONS);
         let is_removal = self.rng.random_bool(REMOVAL_CHANCE);
@@ -47,11 +51,11 @@ impl World {
         let is_batch = self.rng.random_bool(BATCH_CHANCE);
 
         if is_batch {
-            return self.request_batch(member, &options, |state, plugin, options| {
+            return self.request_batch(member, &options, |sources, plugin, options| {
                 if is_removal {
-                    requests::remove(state, plugin, options)
+                    requests::remove(sources, plugin, options)
                 } else {
-                    requests::install(state, plugin, version, options)
+                    requests::install(sources, plugin, version, options)
                 }
             });
         }
@@ -61,13 +65,15 @@ impl World {
             .groups
             .values()
             .any(|group| group.plugins.contains_key(&plugin));
-        let commands = if is_undo && let Some(undo) = requests::undo(state, &plugin, &options) {
-            undo
-        } else if is_removal && is_installed {
-            requests::remove(state, &plugin, &options)?
-        } else {
-            requests::install(state, &plugin, version, &options)?
-        };
+        let commands = self.members[member].view(self.now, |sources| {
+            if is_undo && let Some(undo) = requests::undo(sources, &plugin, &options) {
+                Some(undo)
+            } else if is_removal && is_installed {
+                requests::remove(sources, &plugin, &options)
+            } else {
+                requests::install(sources, &plugin, version, &options)
+            }
+        })?;
         self.note_admin_nodes(member, &options.id);
         self.propose(member, commands, None);
         Some(options.id)
@@ -79,16 +85,16 @@ impl World {
         &mut self,
         member: usize,
         batch: &RequestOptions,
-        expand: impl Fn(&ClusterState, &PluginName, &RequestOptions) -> Option<Vec<Command>>,
+        expand: impl Fn(ViewSources<'_>, &PluginName, &RequestOptions) -> Option<Vec<Command>>,
     ) -> Option<OperationId> {
         let mut ids = Vec::new();
         let mut parts = Vec::new();
-        for plugin in (0..PLUGINS.len()).map(plugin) {
-            let options = RequestOptions {
-                id: OperationId::new(format!("{}-{plugin}", batch.id)),
-                ..batch.clone()
-            };
-            parts.push(expand(&self.members[member].state, &plugin, &options)?);
+        for number in 0..PLUGINS.len() {
+            let options = batch.for_part(number);
+            let commands = self.members[member].view(self.now, |sources| {
+                expand(sources, &plugin(number), &options)
+            })?;
+            parts.push(commands);
             ids.push(options.id);
         }
 

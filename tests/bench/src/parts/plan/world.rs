@@ -4,20 +4,20 @@
 
 use std::collections::BTreeMap;
 
+use kctl_admission::Decision;
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::fleet::{AgentReport, Fleet, ReportInterner};
-use kctl_core::rollout::runbook;
 use kctl_core::state::model::{NodeFacts, Release};
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, StepKind, Verdict};
-use kctl_core::state::target::Target;
+use kctl_core::state::operation::{Operation, Phase, StepKind, Verdict};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_inside_tests::fleet::agents::{ready_kong, verified_statuses};
 use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 
 use super::START_TIME;
 use crate::harness::figures::millis;
@@ -97,54 +97,33 @@ fn operation_id(number: usize) -> OperationId {
     OperationId::new(format!("0195e3a8-0000-7000-8000-{number:012}"))
 }
 
-/// Builds the operation that installs plugin `number` on all nodes in one wave.
-fn install_operation(number: usize, nodes: usize) -> Operation {
-    let nodes: Vec<_> = (0..nodes).map(node_id).collect();
-    let waves = vec!["100%".to_owned()];
-    let steps = runbook::install(&ClusterState::default(), &nodes, &waves).unwrap();
-    let id = operation_id(number);
-    Operation {
-        id: id.clone(),
-        kind: OperationKind::Install,
-        plugin: plugin_name(number),
-        group: group(),
-        target: Target::AllNodes,
-        release: digest(number),
-        version: "1.0.0".into(),
-        previous_version: String::new(),
-        previous: None,
-        policy: Policy {
-            waves,
-            max_parallel: nodes.len(),
-            node_deadline_ms: 300_000,
-            ..Policy::default()
-        },
-        request_id: id.as_str().to_owned(),
-        request_body: "b".repeat(64),
-        reason: String::new(),
-        created_at: START_TIME,
-        finished_at: None,
-        phase: Phase::Pending,
-        error: None,
-        steps,
-        cursor: 0,
-        applier: None,
-        entities: BTreeMap::new(),
-        rerecorded: 0,
-        method: Method::default(),
-        previous_method: Method::default(),
-        adopt: false,
-        set_nginx: false,
-        previous_set_nginx: false,
-        interventions: Default::default(),
-        saved: Vec::new(),
-        refused: BTreeMap::new(),
-        undo_to: None,
-        allow_downgrade: false,
-        force_config: false,
-        churn: None,
-        rehearsal: None,
-        batch: Default::default(),
+/// Admits the install of plugin `number` on all nodes at once. `state` must have its release.
+fn admit_install(state: &ClusterState, number: usize) -> Box<Operation> {
+    let request = v1::InstallRequest {
+        request_id: operation_id(number).to_string(),
+        plugin: plugin_name(number).to_string(),
+        digest: digest(number).to_string(),
+        target: Some(v1::Target {
+            all_nodes: true,
+            nodes: Vec::new(),
+        }),
+        policy: Some(v1::RolloutPolicy {
+            waves: vec!["100%".into()],
+            max_parallel: "100%".into(),
+            no_traffic_check: true,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let sources = ViewSources {
+        state,
+        fleet: &Fleet::default(),
+        report: &Default::default(),
+        now: START_TIME,
+    };
+    match kctl_admission::install(sources, &request) {
+        Ok(Decision::Start(operation)) => operation,
+        other => panic!("the install was not admitted: {other:?}"),
     }
 }
 
@@ -163,19 +142,27 @@ pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
             .map(register_node)
             .collect()
     });
-    let installs = (0..PLUGINS).flat_map(move |number| install_entries(number, nodes));
+
+    // The installs do not depend on each other, so admission needs only the nodes and the release.
+    let mut registered = World::empty(nodes);
+    joins.clone().for_each(|entry| registered.apply(entry));
+    let installs = (0..PLUGINS).flat_map(move |number| {
+        registered.apply(vec![register_release(number)]);
+        install_entries(admit_install(&registered.state, number), number, nodes)
+    });
     joins.chain(installs)
 }
 
 /// The log entries of one successful install, with one command each.
-fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
-    let operation = install_operation(number, nodes);
+fn install_entries(
+    operation: Box<Operation>,
+    number: usize,
+    nodes: usize,
+) -> impl Iterator<Item = Vec<Command>> {
     let steps = operation.steps.len();
     let start_commands = [
         register_release(number),
-        Command::StartOperation {
-            operation: Box::new(operation),
-        },
+        Command::StartOperation { operation },
     ];
     let step_commands = (0..steps).flat_map(move |step| complete_step(number, nodes, step));
     let finish = Command::FinishOperation {
@@ -227,16 +214,19 @@ fn command_label(command: &Command) -> &'static str {
 }
 
 impl World {
-    pub fn new(nodes: usize) -> Self {
-        let state = ClusterState::default();
-        let mut world = Self {
-            state,
+    fn empty(nodes: usize) -> Self {
+        Self {
+            state: ClusterState::default(),
             fleet: Fleet::default(),
             now: START_TIME,
             log_index: 0,
             nodes,
             apply_times: BTreeMap::new(),
-        };
+        }
+    }
+
+    pub fn new(nodes: usize) -> Self {
+        let mut world = Self::empty(nodes);
         for entry in commands(nodes) {
             world.apply(entry);
         }
@@ -300,13 +290,9 @@ impl World {
 
     /// Starts the install of one more plugin, whose number is [`PLUGINS`].
     pub fn start_install(&mut self) {
-        let operation = install_operation(PLUGINS, self.nodes);
-        self.apply(vec![
-            register_release(PLUGINS),
-            Command::StartOperation {
-                operation: Box::new(operation),
-            },
-        ]);
+        self.apply(vec![register_release(PLUGINS)]);
+        let operation = admit_install(&self.state, PLUGINS);
+        self.apply(vec![Command::StartOperation { operation }]);
     }
 
     /// Dispatches all nodes in the step of that kind.

@@ -2,6 +2,11 @@
 //!
 //! Unchanged nodes report them too, because changed nodes are compared with them. This is soft
 //! state: it is no part of a spec, and agents do not store it.
+//!
+//! A *selector* tells an agent which routes a change affects: those of a plugin, or those of some
+//! *scopes*, the routes and services that configurations (*entities*) are attached to. The
+//! *applier* is the node that writes configurations for its group. In Kong's hybrid mode they also
+//! reach data planes in other groups.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +98,7 @@ pub fn list_changes<'a>(
     let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
     // Configurations reach the whole hybrid cluster of the node that writes them. After an
     // election, that node may report later than this one, whose watch must not end meanwhile.
-    let is_served_here = |applier: &NodeId| {
+    let is_in_same_cluster = |applier: &NodeId| {
         fleet
             .status(applier)
             .is_none_or(|status| status.kong.cluster == cluster)
@@ -101,17 +106,19 @@ pub fn list_changes<'a>(
 
     let mut changes = Vec::new();
     for (name, group) in &state.groups {
-        let is_member = *name == record.group;
-        if !is_member && cluster.is_empty() {
+        let is_own_group = *name == record.group;
+        if !is_own_group && cluster.is_empty() {
             continue;
         }
         for operation in list_checked_operations(state, group) {
             let applier = find_applier_or_peer(operation);
             let subject = match operation.kind {
-                OperationKind::Remove if is_member || applier.is_some_and(is_served_here) => {
+                OperationKind::Remove
+                    if is_own_group || applier.is_some_and(is_in_same_cluster) =>
+                {
                     Subject::Removal(operation)
                 }
-                _ if is_member && has_reached(operation, node) => Subject::Release(operation),
+                _ if is_own_group && has_reached(operation, node) => Subject::Release(operation),
                 _ => continue,
             };
             let key = operation_key(operation);
@@ -119,15 +126,15 @@ pub fn list_changes<'a>(
         }
 
         let applier = group.configs.applier.as_ref().map(|(node, _)| node);
-        if is_member || applier.is_some_and(is_served_here) {
+        if is_own_group || applier.is_some_and(is_in_same_cluster) {
             changes.extend(find_checked_revision(name, group));
         }
     }
     changes
 }
 
-/// Until then the node needs no watch. It gets that with its first spec, which saves a round of
-/// messages to all nodes.
+/// Whether the operation has told the node to act. Until then the node needs no watch. It gets that
+/// with its first spec, which saves a round of messages to all nodes.
 fn has_reached(operation: &Operation, node: &NodeId) -> bool {
     let first_entry = operation
         .steps

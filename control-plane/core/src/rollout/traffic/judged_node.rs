@@ -1,4 +1,8 @@
 //! One node with the findings about a change, and what its measurements of that change cover.
+//!
+//! A *finding* is harm that the verdict has seen or suspects. An agent counts *requests* by one
+//! source, and learns their statuses (the *answers*) from another, so the two numbers may differ. A
+//! *watch* is the time for which a change waits for traffic.
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
@@ -30,12 +34,15 @@ impl<'a> JudgedNode<'a> {
     pub fn has_statuses(&self) -> bool {
         let report = self.traffic.report;
         let since = self.traffic.history.since(self.changed_at);
+        // A buffered access log lags behind, so any answer from it is enough.
         if report.are_statuses_delayed && report.blind_spots.statuses.is_none() {
             return since.answers() > 0;
         }
+        // Otherwise at least half of the requests need a status.
         2 * since.answers() >= since.requests
     }
 
+    /// Whether the agent could assign the answers to routes.
     pub fn counts_by_route(&self) -> bool {
         self.has_statuses()
             && self
@@ -55,6 +62,22 @@ impl<'a> JudgedNode<'a> {
         })
     }
 
+    /// Whether a busy node's agent may still be looking up the routes of the change.
+    fn awaits_first_route_report(
+        &self,
+        length: WatchLength,
+        watched_ms: u64,
+        now: Timestamp,
+    ) -> bool {
+        // Older agents report no routes at all.
+        let can_report_routes = self.traffic.report.routes.is_some();
+        let limit_ms = match length {
+            WatchLength::Full => ROUTE_WATCH_MS,
+            WatchLength::Brief => length.limit_ms(),
+        };
+        can_report_routes && self.traffic.is_busy(self.changed_at, now) && watched_ms < limit_ms
+    }
+
     /// Whether the change waits for requests on its routes, after `watched_ms` of waiting.
     /// Suspected harm extends the wait if it `is_relevant`.
     pub fn awaits_routes(
@@ -65,14 +88,7 @@ impl<'a> JudgedNode<'a> {
         is_relevant: impl Fn(Harm) -> bool,
     ) -> bool {
         let Some(node) = self.routes else {
-            let is_looking_routes_up = self.traffic.report.routes.is_some();
-            let limit_ms = match length {
-                WatchLength::Full => ROUTE_WATCH_MS,
-                WatchLength::Brief => length.limit_ms(),
-            };
-            return is_looking_routes_up
-                && self.traffic.is_busy(self.changed_at, now)
-                && watched_ms < limit_ms;
+            return self.awaits_first_route_report(length, watched_ms, now);
         };
         let watch = RouteWatch {
             node,

@@ -176,7 +176,7 @@ impl<'a> NodeTraffic<'a> {
 
         findings.extend(self.find_side_effect(state, group, changed_at, peers));
         let on_routes = self.judge_routes(state, change, peers);
-        if self.has_several_routes(change) {
+        if self.do_routes_differ_from_node(change) {
             findings = locate_on_routes(findings, on_routes);
         } else {
             findings.extend(on_routes);
@@ -192,12 +192,13 @@ impl<'a> NodeTraffic<'a> {
     }
 
     /// Whether a route's figures tell more than the node's.
-    fn has_several_routes(&self, change: NodeChange<'_>) -> bool {
+    fn do_routes_differ_from_node(&self, change: NodeChange<'_>) -> bool {
         let changed_at = self.node_time(change.changed_at);
         self.select_routes(change.key).is_some_and(|routes| {
             let answers = routes.all.since(changed_at).answers();
             let on_only_route = routes.watched.total.since(changed_at).answers();
-            routes.watched.listed.len() > 1 || 2 * on_only_route < answers
+            let is_minor_route = 2 * on_only_route < answers;
+            routes.watched.listed.len() > 1 || is_minor_route
         })
     }
 
@@ -210,6 +211,7 @@ impl<'a> NodeTraffic<'a> {
         let Some(node) = self.select_routes(change.key) else {
             return Vec::new();
         };
+        // Leave out a peer that cannot count by route, unless this node cannot either.
         let peer_routes: Vec<_> = peers
             .iter()
             .filter_map(|peer| peer.select_routes(change.key))

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
-use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, WatchedRoutes};
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::WATCH_MS;
@@ -127,32 +127,38 @@ impl<'a> ReleaseTraffic<'a> {
     /// Chooses how long a node waits for the plugin's routes. Their clients may use only some
     /// nodes, so any wave can be the first to serve a route with the release.
     pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
-        let key = route_watches::operation_key(self.operation);
-        let earlier_nodes = || {
-            let changed = self
-                .changed
-                .iter()
-                .filter(|(node, _)| !self.is_in_current_wave(node));
-            changed.filter_map(|(_, ChangedNode { traffic, loaded_at })| {
-                Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
-            })
-        };
-        let has_waited_before = earlier_nodes().any(|(routes, _)| !routes.listed.is_empty());
-        let was_checked = |route_key| {
-            earlier_nodes().any(|(routes, loaded_at)| match routes.listed.get(route_key) {
-                Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
-                None => routes.omits_routes,
-            })
-        };
-        if has_waited_before
-            && node
-                .list_steady_routes(ROUTE_WATCH_MS)
-                .all(|(key, _)| was_checked(key))
-        {
+        let has_waited_before = self
+            .list_routes_of_earlier_waves()
+            .any(|(routes, _)| !routes.listed.is_empty());
+        if !has_waited_before {
+            return WatchLength::Full;
+        }
+        let mut steady_routes = node.list_steady_routes(ROUTE_WATCH_MS);
+        if steady_routes.all(|(key, _)| self.was_checked_in_earlier_wave(key)) {
             WatchLength::Brief
         } else {
             WatchLength::Full
         }
+    }
+
+    fn was_checked_in_earlier_wave(&self, key: &RouteKey) -> bool {
+        self.list_routes_of_earlier_waves()
+            .any(|(routes, loaded_at)| match routes.listed.get(key) {
+                Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
+                // An agent with too many routes leaves out those whose answers have not changed.
+                None => routes.omits_routes,
+            })
+    }
+
+    /// For each node of an earlier wave: its routes, and when it loaded the release, by its clock.
+    fn list_routes_of_earlier_waves(&self) -> impl Iterator<Item = (&'a WatchedRoutes, Timestamp)> {
+        let key = route_watches::operation_key(self.operation);
+        self.changed
+            .iter()
+            .filter(|(node, _)| !self.is_in_current_wave(node))
+            .filter_map(move |(_, ChangedNode { traffic, loaded_at })| {
+                Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
+            })
     }
 
     /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.

@@ -239,27 +239,26 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
     let open_node = wave
         .verified_nodes()
         .find(|(node, entry)| wave_watch.is_open(node, entry));
-    let ((node, entry), message) = if let Some(open_node) = open_node {
-        let seconds = wave_watch.length.limit_ms().div_ceil(1000);
-        (
-            open_node,
-            format!(
-                "watching what clients get from {plugin}, for {WATCH_REQUESTS} requests or {seconds} s"
-            ),
-        )
-    } else {
-        let seconds = ROUTE_WATCH_MS / 1000;
-        (
-            wave_watch.find_open_route_watch(wave)?,
-            format!("watching what clients get on the routes of {plugin}, for at most {seconds} s"),
-        )
-    };
-    Some(WaitingOn {
+    let wait_for = |node: &NodeId, entry: &NodeStep, message| WaitingOn {
         node: Some(node.clone()),
         reason: Code::WATCHING_TRAFFIC,
         message,
         since: entry.finished_at.unwrap_or(round.now),
-    })
+    };
+    if let Some((node, entry)) = open_node {
+        let seconds = wave_watch.length.limit_ms().div_ceil(1000);
+        let message = format!(
+            "watching what clients get from {plugin}, for {WATCH_REQUESTS} requests or {seconds} s"
+        );
+        return Some(wait_for(node, entry, message));
+    }
+
+    // All nodes have had enough requests, but a single route may need more time.
+    let (node, entry) = wave_watch.find_open_route_watch(wave)?;
+    let seconds = ROUTE_WATCH_MS / 1000;
+    let message =
+        format!("watching what clients get on the routes of {plugin}, for at most {seconds} s");
+    Some(wait_for(node, entry, message))
 }
 
 /// Chooses a brief watch if harm is only reported, or if an earlier wave may have had requests.

@@ -3,6 +3,9 @@
 //!
 //! A request is *certain* if the change has surely affected it. Other requests are judged too, but
 //! are never claimed for the plugin.
+//!
+//! A *finding* is harm that the verdict on traffic has seen or suspects. A label is *ambiguous* if
+//! it stands for several routes that the access log cannot tell apart.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +27,7 @@ pub(super) struct RouteCoverage<'a> {
     since: RouteCounts,
     /// The routes that have had requests since the change.
     visited: BTreeMap<RouteKey, VisitedRoute<'a>>,
+    /// Some agent has more routes than its report can list.
     omits_routes: bool,
     /// Some node has had requests without counting them by route.
     has_blind_node: bool,
@@ -32,6 +36,7 @@ pub(super) struct RouteCoverage<'a> {
     expected: BTreeMap<RouteKey, &'a str>,
     /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
     pub may_lack_requests: bool,
+    /// Why an access log lacks the requests' hosts; the next field says the same of their times.
     missing_hosts: Option<&'a str>,
     missing_times: Option<&'a str>,
 }
@@ -203,15 +208,17 @@ impl<'a> RouteCoverage<'a> {
     /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
     fn have_errors_risen(&self, before: RouteCounts) -> bool {
         let since: RouteCounts = self.certain_routes().map(|route| route.since).sum();
-        [
-            (since.client_errors, before.client_errors),
-            (since.server_errors, before.server_errors),
-        ]
-        .into_iter()
-        .any(|(errors_since, errors_before)| {
+        let has_risen = |errors_since: u32, errors_before: u32| {
             let base = Share::new(errors_before.into(), before.answers());
-            Share::new(errors_since.into(), since.answers()).exceeds(base, 0.0, Significance::Weak)
-        })
+            let min_rise = 0.0;
+            Share::new(errors_since.into(), since.answers()).exceeds(
+                base,
+                min_rise,
+                Significance::Weak,
+            )
+        };
+        has_risen(since.client_errors, before.client_errors)
+            || has_risen(since.server_errors, before.server_errors)
     }
 
     /// Names the routes on which a slow release would go unnoticed.
@@ -242,13 +249,14 @@ impl VisitedRoute<'_> {
     }
 
     fn has_improved(&self) -> bool {
-        let [since, before] = [self.since, self.before]
-            .map(|counts| Share::new(counts.successes.into(), counts.answers()));
+        let since = Share::new(self.since.successes.into(), self.since.answers());
+        let before = Share::new(self.before.successes.into(), self.before.answers());
         since.exceeds(before, DRASTIC, Significance::Strong)
     }
 }
 
 /// The first moments after a reload are always slow, so the suspicion of that on a node is no news.
 pub(super) fn is_worth_reporting(finding: &Finding) -> bool {
-    finding.harm != Harm::Slowness || !finding.is_suspected() || finding.awaits_route()
+    let is_suspected_slowness = finding.harm == Harm::Slowness && finding.is_suspected();
+    !is_suspected_slowness || finding.awaits_route()
 }

@@ -99,24 +99,8 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
 
     let (judged_nodes, unmeasured_nodes) = judge_nodes(round, &coverage.watched_nodes);
     let routes = RouteCoverage::collect(round.state, &judged_nodes);
-    let has_probes = !round.operation.policy.probes.is_empty();
     let mut clauses = match &routes {
-        Some(routes) if routes.is_unvisited() => {
-            let request = if has_probes {
-                "client's request"
-            } else {
-                "request"
-            };
-            let ran = if routes.may_lack_requests {
-                "was seen to run"
-            } else {
-                "ran"
-            };
-            vec![format!(
-                "no {request} {ran} the plugin on {}",
-                routes.name_routes()
-            )]
-        }
+        Some(routes) if routes.is_unvisited() => vec![describe_unvisited(round.operation, routes)],
         Some(routes) => routes.describe_requests(),
         None => Vec::new(),
     };
@@ -139,19 +123,37 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
     }
     clauses.extend(describe_unknown_routes(&judged_nodes));
 
-    // Only `plugin install` has that option.
-    let could_probe = !has_probes && round.operation.undo_to.is_none() && !round.operation.adopt;
-    let has_run = routes.is_some_and(|routes| routes.has_certain_requests());
-    let has_proxy = judged_nodes.iter().any(|node| {
-        round
-            .fleet
-            .status(node.traffic.node)
-            .is_some_and(|status| status.kong.role != KongRole::ControlPlane)
-    });
-    if could_probe && has_proxy && !has_run {
+    let has_plugin_run = routes.is_some_and(|routes| routes.has_certain_requests());
+    if !has_plugin_run && could_add_probe(round, &judged_nodes) {
         clauses.push("to check the plugin with a request, use --probe".to_owned());
     }
     clauses
+}
+
+fn describe_unvisited(operation: &Operation, routes: &RouteCoverage<'_>) -> String {
+    let request = if operation.policy.probes.is_empty() {
+        "request"
+    } else {
+        "client's request"
+    };
+    let ran = if routes.may_lack_requests {
+        "was seen to run"
+    } else {
+        "ran"
+    };
+    format!("no {request} {ran} the plugin on {}", routes.name_routes())
+}
+
+/// Whether the user gave no `--probe`, although it would have worked.
+fn could_add_probe(round: &PlanningRound<'_>, nodes: &[JudgedNode<'_>]) -> bool {
+    let operation = round.operation;
+    // Only `plugin install` has that option.
+    let has_option = operation.undo_to.is_none() && !operation.adopt;
+    let has_proxy = nodes
+        .iter()
+        .filter_map(|node| round.fleet.status(node.traffic.node))
+        .any(|status| status.kong.role != KongRole::ControlPlane);
+    operation.policy.probes.is_empty() && has_option && has_proxy
 }
 
 /// Describes all requests of the nodes, and the plugin's `errors`.

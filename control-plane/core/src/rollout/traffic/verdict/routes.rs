@@ -8,6 +8,10 @@
 //!   handful of requests, however rarely they come.
 //!
 //! Times in a [`RouteChange`] are on the leader's clock, and those in a [`Series`] on its node's.
+//!
+//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
+//! and the last. A series is a list of spans. *Peers* are nodes that did not get the change. A
+//! change is *reverted* if it was rolled back or undone.
 
 mod fisher;
 mod past;
@@ -36,7 +40,9 @@ const MAX_MEAN_PAUSE_MS: u64 = 250;
 #[derive(Clone, Copy, Debug)]
 pub struct NodeRoutes<'a> {
     pub report: &'a TrafficReport,
+    /// Every answer of the node.
     pub all: &'a Series,
+    /// The answers on the routes of the change.
     pub watched: &'a WatchedRoutes,
     /// The end of the report's timeline, on the leader's clock.
     pub measured_at: Timestamp,
@@ -101,6 +107,7 @@ impl<'a> NodeRoutes<'a> {
     ) -> RouteCounts {
         let whole_past = past::collect(self, Subject::Route(key), at, reverted);
         let mut past = whole_past.as_slice();
+        // Keep only the time since the share of errors last rose or fell (*turned*).
         for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
             let since_turn = past::cut_at_last_turn(past, symptom);
             if !past::is_stray(since_turn, symptom) {
@@ -129,6 +136,7 @@ impl<'a> NodeRoutes<'a> {
         let mut slices = slices.clone();
         let mut spans = self.watched.total.spans.iter().rev().peekable();
         let mut start = *until;
+        // Going back in time, each slice takes the spans whose middle lies in it.
         for slice in slices.iter_mut().rev() {
             let Counts { ms, outage_ms, .. } = slice.counts;
             start = start.minus_ms(ms);
@@ -158,6 +166,7 @@ pub fn convert_to_node_time(
     time: Timestamp,
 ) -> Timestamp {
     let until = report.timeline.until;
+    // `since` is never negative, so only one of the two differences counts.
     until
         .plus_ms(time.since(measured_at))
         .minus_ms(measured_at.since(time))
@@ -171,7 +180,9 @@ fn find_middle(span: &Span) -> Timestamp {
 #[derive(Clone, Copy, Debug)]
 pub struct RouteChange<'a> {
     pub node: NodeRoutes<'a>,
+    /// When the change happened.
     pub at: Timestamp,
+    /// From when answers count as the change's.
     pub from: Timestamp,
     pub peers: &'a [NodeRoutes<'a>],
     /// When earlier changes were in effect that were rolled back or undone.
@@ -191,12 +202,13 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
     }
 
     let mut of_total = judge_as_node(change);
+    // The sum of a single route was tested above.
+    if listed.len() != 1 {
+        of_total.extend(rise::find_rises(change, Subject::Total, comparisons));
+    }
     let place = match listed.first_key_value() {
         Some((_, route)) if listed.len() == 1 => format!("route {}", route.label.name),
-        _ => {
-            of_total.extend(rise::find_rises(change, Subject::Total, comparisons));
-            "its routes".to_owned()
-        }
+        _ => "its routes".to_owned(),
     };
     findings.extend(of_total.into_iter().map(|finding| locate(finding, &place)));
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
@@ -215,6 +227,7 @@ fn count_comparisons(change: RouteChange<'_>) -> u64 {
     visited.count().max(1) as u64
 }
 
+/// Names the place in the finding's sentence.
 fn locate(finding: Finding, place: &str) -> Finding {
     Finding {
         figures: format!("on {place}, {}", finding.figures),

@@ -2,6 +2,11 @@
 //!
 //! A route's past *promises* requests if they came steadily up to the change. A watch waits only
 //! for promised requests, so idle routes never delay it.
+//!
+//! A *watch* is the time for which a change waits for traffic. A *span* is a run of a route's
+//! answers that the agent has summed up, with the times of the first and the last. A series is a
+//! list of spans. A *denial* is a 401 or 403. With a buffered access log, the *statuses* of
+//! requests arrive later than their number.
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts, Series, Span};
 use kctl_shared::time::Timestamp;
@@ -49,9 +54,11 @@ impl RouteWatch<'_> {
         let node = self.node;
         let since = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
         let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > since);
-        node.report.busy
-            || (has_recent_answer
-                && count_promised(&node.all.spans, node.node_time(self.now), ROUTE_WATCH_MS) > 0)
+        if node.report.busy {
+            return true;
+        }
+        let now = node.node_time(self.now);
+        has_recent_answer && count_promised(&node.all.spans, now, ROUTE_WATCH_MS) > 0
     }
 
     /// Whether requests were counted whose statuses are still in a buffer.
@@ -61,14 +68,12 @@ impl RouteWatch<'_> {
             return false;
         }
         let answers = self.count_answers(self.node.all);
+        let can_read_statuses = report.blind_spots.statuses.is_none();
+        let has_had_statuses = !self.node.all.spans.is_empty();
         match self.length {
-            WatchLength::Full if answers == 0 => {
-                !self.node.all.spans.is_empty() || report.blind_spots.statuses.is_none()
-            }
+            WatchLength::Full if answers == 0 => has_had_statuses || can_read_statuses,
             WatchLength::Full => answers < WATCH_REQUESTS && self.watched_ms < WATCH_MS,
-            WatchLength::Brief => {
-                answers == 0 && self.watched_ms < WATCH_MS && report.blind_spots.statuses.is_none()
-            }
+            WatchLength::Brief => answers == 0 && self.watched_ms < WATCH_MS && can_read_statuses,
         }
     }
 
@@ -114,6 +119,7 @@ impl RouteWatch<'_> {
         if since.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
             return false;
         }
+        // At the former share, so many requests would include that many denials.
         let enough = MISSING_DENIALS * before.answers() / u64::from(before.denials);
         self.lacks_requests(series, enough, ROUTE_WATCH_MS)
     }
@@ -136,42 +142,67 @@ pub fn predict_requests(
 
 /// How many requests the `past` up to `end` promises for the next `ms`.
 fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
-    let Some(latest) = past.last() else {
+    let Some(last_request_at) = past.last().map(|span| span.last) else {
         return 0;
     };
-    let mut requests = 0;
-    let mut start = latest.last;
-    let mut longest_pause_ms = 0;
-    let mut bursts = 0;
-    let mut last_burst_at = latest.last.plus_ms(BURST_MS);
-    for span in past
-        .iter()
-        .rev()
-        .take_while(|span| end.since(span.last) < PROMISING_MS)
-    {
-        let answers = span.counts.answers();
-        let inner_pause_ms = span.last.since(span.first) / answers.saturating_sub(1).max(1);
-        longest_pause_ms = longest_pause_ms
-            .max(inner_pause_ms)
-            .max(start.since(span.last));
-        requests += answers;
-        start = span.first;
-        if last_burst_at.since(span.first) >= BURST_MS {
-            bursts += answers.min(1 + span.last.since(span.first) / BURST_MS) as usize;
-            last_burst_at = span.first;
-        }
-        if requests >= PAUSE_REQUESTS && bursts >= REGULAR_BURSTS {
-            break;
-        }
-    }
-
-    let max_silence_ms = longest_pause_ms
-        .saturating_mul(OVERDUE_FACTOR)
-        .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS);
-    if bursts < REGULAR_BURSTS || end.since(latest.last) > max_silence_ms {
+    let rhythm = Rhythm::measure(past, last_request_at, end);
+    let is_regular = rhythm.bursts >= REGULAR_BURSTS;
+    let has_stopped = end.since(last_request_at) > rhythm.max_silence_ms();
+    if !is_regular || has_stopped {
         return 0;
     }
+
     // The spans come from an agent, and may be out of order.
-    let length_ms = end.max(latest.last).since(start).max(1);
-    requests.saturating_mul(ms) / length_ms
+    let length_ms = end.max(last_request_at).since(rhythm.start).max(1);
+    rhythm.requests.saturating_mul(ms) / length_ms
+}
+
+/// How the latest requests of a series were spread over time.
+#[derive(Default)]
+struct Rhythm {
+    requests: u64,
+    /// When the first of them came.
+    start: Timestamp,
+    longest_pause_ms: u64,
+    /// Requests within [`BURST_MS`] of each other count as one burst.
+    bursts: usize,
+}
+
+impl Rhythm {
+    /// Goes back through `past` until it has seen enough requests, or they are too old at `end`.
+    fn measure(past: &[Span], last_request_at: Timestamp, end: Timestamp) -> Self {
+        let mut rhythm = Self {
+            start: last_request_at,
+            ..Self::default()
+        };
+        // Begin late enough that the newest span counts as a burst.
+        let mut next_burst_at = last_request_at.plus_ms(BURST_MS);
+        for span in past.iter().rev() {
+            let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
+            if has_enough || end.since(span.last) >= PROMISING_MS {
+                break;
+            }
+            let answers = span.counts.answers();
+            let length_ms = span.last.since(span.first);
+            let pause_within_ms = length_ms / answers.saturating_sub(1).max(1);
+            let pause_after_ms = rhythm.start.since(span.last);
+            rhythm.longest_pause_ms = rhythm
+                .longest_pause_ms
+                .max(pause_within_ms)
+                .max(pause_after_ms);
+            rhythm.requests += answers;
+            rhythm.start = span.first;
+            if next_burst_at.since(span.first) >= BURST_MS {
+                rhythm.bursts += answers.min(1 + length_ms / BURST_MS) as usize;
+                next_burst_at = span.first;
+            }
+        }
+        rhythm
+    }
+
+    fn max_silence_ms(&self) -> u64 {
+        self.longest_pause_ms
+            .saturating_mul(OVERDUE_FACTOR)
+            .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS)
+    }
 }

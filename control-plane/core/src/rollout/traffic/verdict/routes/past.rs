@@ -2,6 +2,11 @@
 //!
 //! A small route needs a long past, and much may have happened in it: a release that was rolled
 //! back, a new configuration, the start or the end of an outage.
+//!
+//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
+//! and the last. A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that
+//! has it. A *reverted* period is the time of a change that was rolled back or undone. The *G
+//! statistic* measures how unlikely it is that two shares differ only by chance.
 
 use std::ops::Range;
 
@@ -60,6 +65,7 @@ pub(super) fn collect(
         if middle > changed_at {
             continue;
         }
+        // A stretch includes the idle time up to the next span.
         let stretch = Stretch {
             counts: span.counts,
             ms: end.max(span.last).since(span.first),
@@ -82,6 +88,7 @@ pub(super) fn collect(
     past
 }
 
+/// Whether the span, without its edges, overlaps one of the `reverted` periods.
 pub(super) fn was_reverted(
     node: NodeRoutes<'_>,
     span: &Span,
@@ -114,7 +121,9 @@ fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
     let mut newer_counts = RouteCounts::default();
     let mut clearest = None;
     let mut highest_g = MIN_TURN_G;
-    for (index, stretch) in past.split_last()?.1.iter().enumerate() {
+    // Try each border between two stretches.
+    let (_oldest, others) = past.split_last()?;
+    for (index, stretch) in others.iter().enumerate() {
         newer_counts += stretch.counts;
         let newer = symptom.share_in(newer_counts);
         let older = Share::new(
@@ -139,7 +148,9 @@ pub(super) fn split_in_halves(past: &[Stretch]) -> (RouteCounts, RouteCounts) {
     let mut newer = RouteCounts::default();
     let mut older = RouteCounts::default();
     for stretch in past {
-        if older.answers() == 0 && newer.answers() + stretch.counts.answers() / 2 <= half {
+        let middle = newer.answers() + stretch.counts.answers() / 2;
+        let has_older_half_begun = older.answers() > 0;
+        if middle <= half && !has_older_half_begun {
             newer += stretch.counts;
         } else {
             older += stretch.counts;

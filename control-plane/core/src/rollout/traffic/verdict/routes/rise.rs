@@ -7,6 +7,10 @@
 //! 3. **Other causes.** It is *explained* if peers have it too, or if it is a fix.
 //! 4. **Clients.** The same clients must get other answers. A bot that comes or goes is no harm.
 //! 5. **Peers and duration.** A rise that stands out from the peers and lasts is *clear*.
+//!
+//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A
+//! *denial* is a 401 or 403. A *span* is a run of a route's answers that the agent has summed up,
+//! with the times of the first and the last. *Peers* are nodes that did not get the change.
 
 mod clients;
 mod peers;
@@ -51,11 +55,7 @@ pub(super) fn find_rises(
     }
     let since = sum(spans);
     // Most routes have only quick successes, and need no further work.
-    let mut all_spans = change.node.spans(subject).iter();
-    if u64::from(since.successes) == since.answers()
-        && since.slower[0] == 0
-        && all_spans.all(|span| span.counts.denials == 0)
-    {
+    if has_only_quick_successes(since) && !has_any_denial(change.node.spans(subject)) {
         return Vec::new();
     }
     let past = past::collect(change.node, subject, change.at, change.reverted);
@@ -66,6 +66,15 @@ pub(super) fn find_rises(
         .filter_map(|symptom| Evidence::collect(change, subject, symptom, spans, &past))
         .filter_map(|evidence| evidence.judge(comparisons as f64))
         .collect()
+}
+
+fn has_only_quick_successes(counts: RouteCounts) -> bool {
+    let above_lowest_time_bound = counts.slower[0];
+    u64::from(counts.successes) == counts.answers() && above_lowest_time_bound == 0
+}
+
+fn has_any_denial(spans: &[Span]) -> bool {
+    spans.iter().any(|span| span.counts.denials > 0)
 }
 
 fn select_spans_since(change: RouteChange<'_>, subject: Subject) -> &[Span] {
@@ -89,8 +98,9 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     symptoms
 }
 
-/// Selects the past since the symptom's last turn. One or two errors just before the change may
-/// begin an outage. But they are no turn if peers serve the route, because these would show it too.
+/// Selects the past since the symptom's share last rose or fell (*turned*). One or two errors just
+/// before the change may begin an outage. But they are no turn if peers serve the route, because
+/// these would show it too.
 fn select_own_past<'a>(
     change: RouteChange<'_>,
     subject: Subject,
@@ -112,7 +122,11 @@ fn sum(spans: &[Span]) -> RouteCounts {
 
 fn is_drastic(share: Share, base: Share) -> bool {
     let rise = share.rise_over(base);
-    rise >= DRASTIC || (rise > 0.0 && 1.0 - share.ratio() <= DRASTIC * (1.0 - base.ratio()))
+    // A share that was high already cannot rise by much, so also compare the spared answers.
+    let spared = 1.0 - share.ratio();
+    let spared_before = 1.0 - base.ratio();
+    let are_few_spared = rise > 0.0 && spared <= DRASTIC * spared_before;
+    rise >= DRASTIC || are_few_spared
 }
 
 /// The answers that decide about one symptom. The peers count as one sample.
@@ -185,22 +199,9 @@ impl<'a> Evidence<'a> {
             return None;
         }
 
-        let comparable = self.select_comparable_spans();
-        let is_conclusive =
-            self.find_chance(sum(comparable)) <= CLEAR_CHANCE / comparisons / self.count_tries();
-        let is_shared = self.is_shared_by_peers();
-        let certainty = if (is_shared && self.has_risen_on_peers())
-            || self.may_be_omitted_by_peer()
-            || self.is_fix()
-        {
+        let certainty = if self.has_other_cause() {
             Certainty::Explained
-        } else if is_conclusive
-            && !is_shared
-            && self.outlasts_warm_up()
-            && self.affects_usual_clients()
-            && self.is_above_peers(sum(comparable))
-            && self.is_lasting(comparable)
-        {
+        } else if self.is_clear(comparisons) {
             Certainty::Clear
         } else {
             Certainty::Suspected
@@ -211,8 +212,27 @@ impl<'a> Evidence<'a> {
             patience: self.choose_patience(),
             figures: self
                 .symptom
-                .describe([self.since, self.before.counts, self.peers_since]),
+                .describe(self.since, self.before.counts, self.peers_since),
         })
+    }
+
+    /// Step 3 of this module's header.
+    fn has_other_cause(&self) -> bool {
+        let is_shared_outage = self.is_shared_by_peers() && self.has_risen_on_peers();
+        is_shared_outage || self.may_be_omitted_by_peer() || self.is_fix()
+    }
+
+    /// Steps 2, 4 and 5 of this module's header.
+    fn is_clear(&self, comparisons: f64) -> bool {
+        let spans = self.select_comparable_spans();
+        let answers = sum(spans);
+        let max_chance = CLEAR_CHANCE / comparisons / self.count_tries();
+        let is_beyond_chance = self.find_chance(answers) <= max_chance;
+        if !is_beyond_chance || !self.affects_usual_clients() {
+            return false;
+        }
+        let stands_out = !self.is_shared_by_peers() && self.is_above_peers(answers);
+        stands_out && self.is_lasting(spans) && self.outlasts_warm_up()
     }
 
     /// A stray answer or a single burst is not worth a long wait.
@@ -247,14 +267,18 @@ impl<'a> Evidence<'a> {
         own_chance.min(find_chance(sample, pooled))
     }
 
-    /// How many tries chance has had to produce such a rise. A symptom that has been complete ever
+    /// How many tries chance has had to produce such a rise. A symptom that has spared no request
     /// since the change had only one.
     fn count_tries(&self) -> f64 {
-        if self.is_complete() { 1.0 } else { JUDGEMENTS }
+        if self.spares_no_request() {
+            1.0
+        } else {
+            JUDGEMENTS
+        }
     }
 
     /// Whether the symptom has spared none of the requests that it could affect.
-    fn is_complete(&self) -> bool {
+    fn spares_no_request(&self) -> bool {
         match self.symptom {
             Symptom::ServerErrors | Symptom::Rejections => self.since.successes == 0,
             Symptom::Admissions => self.since.denials == 0,
@@ -272,31 +296,32 @@ impl<'a> Evidence<'a> {
             ..self.change
         };
         let spans = select_spans_since(change, self.subject);
-        Self::collect(change, self.subject, self.symptom, spans, self.whole_past).is_some_and(
-            |warm| {
-                // If peers are slow too, chance decides which answers exceed the bound.
-                let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
-                warm.since.mean_time_ms()
-                    >= Some(limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64))
-                    && !warm.is_shared_by_peers()
-                    && warm.is_lasting(warm.select_comparable_spans())
-            },
-        )
+        let Some(warm) = Self::collect(change, self.subject, self.symptom, spans, self.whole_past)
+        else {
+            return false;
+        };
+        // If peers are slow too, chance decides which answers exceed the bound.
+        let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
+        let limit_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
+        let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= limit_ms);
+        is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
     }
 
     /// Whether the rise outlasts the first moments, and is not fading.
     fn is_lasting(&self, spans: &[Span]) -> bool {
         let has_hits = |span: &&Span| self.share(span.counts).hits > 0;
-        let (Some(first), Some(last)) = (spans.iter().find(has_hits), spans.iter().rfind(has_hits))
+        let (Some(oldest), Some(newest)) =
+            (spans.iter().find(has_hits), spans.iter().rfind(has_hits))
         else {
             return false;
         };
         let whole = self.share(sum(spans));
-        if whole.hits < MIN_ROUTE_ANSWERS || last.last.since(first.first) < LASTING_MS {
+        if whole.hits < MIN_ROUTE_ANSWERS || newest.last.since(oldest.first) < LASTING_MS {
             return false;
         }
 
-        let window_start = last.last.minus_ms(RECENT_WINDOW_MS);
+        // The rise is fading if the latest answers show only a small part of it.
+        let window_start = newest.last.minus_ms(RECENT_WINDOW_MS);
         let mut recent = RouteCounts::default();
         for span in spans.iter().rev() {
             if span.last < window_start && recent.answers() >= MIN_ROUTE_ANSWERS {

@@ -1,4 +1,7 @@
 //! The kinds of answers whose share must not rise drastically on a route.
+//!
+//! Times come as a histogram: `slower[n]` counts the answers that took at least
+//! `TIME_BOUNDS_MS[n]`, of the `timed` answers whose time is known.
 
 use kctl_shared::evidence::format_latency;
 use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
@@ -13,13 +16,16 @@ const OUTLIER_ONE_IN: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Symptom {
+    /// 5xx.
     ServerErrors,
+    /// 4xx.
     Rejections,
     /// Any answer but 401 or 403.
     Admissions,
-    /// Answers that took at least the one of [`TIME_BOUNDS_MS`] with this index.
     Slow {
+        /// The index in [`TIME_BOUNDS_MS`] from which an answer counts as slow.
         bound: usize,
+        /// The mean time from which the route counts as slow.
         limit_ms: u64,
     },
 }
@@ -75,32 +81,48 @@ impl Symptom {
     }
 
     /// Words the answers since the change, those before it, and those on other nodes.
-    pub fn describe(self, samples: [RouteCounts; 3]) -> String {
-        let mut shares = samples.map(|counts| self.share_in(counts));
-        let kind = match self {
+    pub fn describe(self, since: RouteCounts, before: RouteCounts, peers: RouteCounts) -> String {
+        let symptom = self.raise_time_bound(since);
+        let kind = match symptom {
             Self::ServerErrors => "5xx".to_owned(),
             Self::Rejections => "4xx".to_owned(),
-            Self::Admissions => {
-                shares = shares.map(|share| Share::new(share.total - share.hits, share.total));
-                "401 or 403".to_owned()
-            }
-            Self::Slow { bound, .. } => {
-                // Quote the highest bound that the slow answers all reach.
-                let slower = samples[0].slower;
-                let highest = slower
-                    .iter()
-                    .rposition(|count| *count == slower[bound])
-                    .unwrap_or(bound);
-                shares = samples
-                    .map(|counts| Share::new(counts.slower[highest].into(), counts.timed.into()));
-                format!(
-                    "slower than {}",
-                    format_latency(TIME_BOUNDS_MS[highest].into())
-                )
-            }
+            Self::Admissions => "401 or 403".to_owned(),
+            Self::Slow { bound, .. } => format!(
+                "slower than {}",
+                format_latency(TIME_BOUNDS_MS[bound].into())
+            ),
         };
-        let [since, before, peers] = shares;
-        describe_rise(&kind, since, before, peers)
+        describe_rise(
+            &kind,
+            symptom.quoted_share(since),
+            symptom.quoted_share(before),
+            symptom.quoted_share(peers),
+        )
+    }
+
+    /// For slowness, takes the highest bound that all slow answers in `counts` reach.
+    fn raise_time_bound(self, counts: RouteCounts) -> Self {
+        let Self::Slow { bound, limit_ms } = self else {
+            return self;
+        };
+        let slow_answers = counts.slower[bound];
+        let highest = counts
+            .slower
+            .iter()
+            .rposition(|count| *count == slow_answers);
+        Self::Slow {
+            bound: highest.unwrap_or(bound),
+            limit_ms,
+        }
+    }
+
+    /// For admissions, people read the opposite share: that of the denials.
+    fn quoted_share(self, counts: RouteCounts) -> Share {
+        let share = self.share_in(counts);
+        match self {
+            Self::Admissions => Share::new(share.total - share.hits, share.total),
+            _ => share,
+        }
     }
 }
 

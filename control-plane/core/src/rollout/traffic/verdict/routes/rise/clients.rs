@@ -1,5 +1,9 @@
 //! Decides whether a rise on a route means that its usual clients are treated wrongly. Shares also
 //! move after a fix, and when a bot comes or goes.
+//!
+//! The [`Evidence`] has a route's answers `before` and `since` the change, on this node and on its
+//! *peers*, which did not get the change. A *denial* is a 401 or 403. The symptom `Rejections`
+//! means more 4xx, and `Admissions` means that denials have vanished.
 
 use kctl_shared::routes::RouteCounts;
 use kctl_shared::statistics::{Share, Significance};
@@ -24,6 +28,10 @@ fn success_share(counts: RouteCounts) -> Share {
     Share::new(counts.successes.into(), counts.answers())
 }
 
+fn denial_share(counts: RouteCounts) -> Share {
+    Share::new(counts.denials.into(), counts.answers())
+}
+
 impl Evidence<'_> {
     /// Whether the symptom has replaced better answers.
     ///
@@ -31,12 +39,7 @@ impl Evidence<'_> {
     /// and the time that they meet there are not the fault of the fix.
     pub(super) fn is_worse(&self) -> bool {
         let since = success_share(self.since);
-        let lowest_before = [Symptom::ServerErrors, Symptom::Rejections]
-            .map(|symptom| select_own_past(self.change, self.subject, self.whole_past, symptom))
-            .map(|past| success_share(Stretch::sum(past).counts))
-            .into_iter()
-            .min_by(|one, other| one.ratio().total_cmp(&other.ratio()))
-            .unwrap_or_default();
+        let lowest_before = self.find_lowest_former_success_share();
         match self.symptom {
             Symptom::ServerErrors | Symptom::Slow { .. } => {
                 !since.exceeds(lowest_before, DRASTIC, Significance::Weak)
@@ -51,6 +54,20 @@ impl Evidence<'_> {
         }
     }
 
+    /// 5xx and 4xx may have begun at different times before the change. Takes the worse period.
+    fn find_lowest_former_success_share(&self) -> Share {
+        let share_in_past_of = |symptom| {
+            let past = select_own_past(self.change, self.subject, self.whole_past, symptom);
+            success_share(Stretch::sum(past).counts)
+        };
+        std::cmp::min_by(
+            share_in_past_of(Symptom::ServerErrors),
+            share_in_past_of(Symptom::Rejections),
+            |one, other| one.ratio().total_cmp(&other.ratio()),
+        )
+    }
+
+    /// Whether the former denials were more than a single burst.
     fn were_denials_steady(&self) -> bool {
         let (newer, older) = past::split_in_halves(self.past);
         let were_steady_here = newer.denials > 0 && older.denials > 0;
@@ -60,11 +77,12 @@ impl Evidence<'_> {
     /// Whether peers deny about as many requests as this node did, and as they did before. If they
     /// deny more now, the reload may have sent a denied client to them.
     fn do_peers_deny(&self) -> bool {
-        let [own, before, since] = [self.before.counts, self.peers_before, self.peers_since]
-            .map(|counts| Share::new(counts.denials.into(), counts.answers()));
-        since.hits > 0
-            && 2.0 * before.ratio() >= own.ratio()
-            && !since.is_significantly_above(before, Significance::Weak)
+        let own_before = denial_share(self.before.counts);
+        let peers_before = denial_share(self.peers_before);
+        let peers_since = denial_share(self.peers_since);
+        let were_alike = peers_before.ratio() >= own_before.ratio() / 2.0;
+        let deny_more_now = peers_since.is_significantly_above(peers_before, Significance::Weak);
+        peers_since.hits > 0 && were_alike && !deny_more_now
     }
 
     /// Whether denials vanish because the former release denied everybody. If it let others in, a
@@ -88,9 +106,12 @@ impl Evidence<'_> {
 
     /// Whether the denials began recently, and left only a few successes, such as CORS preflights.
     fn have_denials_replaced_successes(&self) -> bool {
+        // Both lists are newest first, and `past` ends where the denials began.
         let before_denials = Stretch::sum(&self.whole_past[self.past.len()..]);
-        self.share(self.before.counts).ratio() <= DRASTIC
-            && self.before.successes_per_ms() < DRASTIC * before_denials.successes_per_ms()
+        let were_most_denied = self.share(self.before.counts).ratio() <= DRASTIC;
+        let had_successes_collapsed =
+            self.before.successes_per_ms() < DRASTIC * before_denials.successes_per_ms();
+        were_most_denied && had_successes_collapsed
     }
 
     /// Whether requests succeed under the former release: on the peers now, or else here before.
@@ -127,27 +148,47 @@ impl Evidence<'_> {
             // Without a rate, only peers can show that such clients are served otherwise.
             return self.peers_since.answers() >= MIN_ROUTE_ANSWERS;
         }
-        let scale = self.measure_served_ms() as f64 / self.before.ms.max(1) as f64;
-        let expected = f64::from(before.successes) * scale;
-        let successes = f64::from(self.since.successes);
         match self.symptom {
             Symptom::ServerErrors | Symptom::Slow { .. } => true,
-            Symptom::Rejections => {
-                let has_new_clients = self.since.answers() as f64
-                    > NEW_CLIENTS_RATE * before.answers() as f64 * scale;
-                let is_sure_loss = expected - successes >= LOSS_DEVIATIONS * expected.sqrt();
-                successes < BOTS_MIN_SUCCESS_RATE * expected && (is_sure_loss || !has_new_clients)
-            }
-            Symptom::Admissions => {
-                let expected_denials = f64::from(before.denials) * scale;
-                let lost_denials = expected_denials - f64::from(self.since.denials);
-                let gain = successes - expected;
-                let is_sure_gain =
-                    gain >= (lost_denials / 2.0).max(GAIN_DEVIATIONS * expected.sqrt());
-                // More successes alone lower the share of denials too.
-                lost_denials >= DRASTIC * expected_denials && (is_sure_gain || self.do_peers_deny())
-            }
+            Symptom::Rejections => self.have_rejections_cost_successes(),
+            Symptom::Admissions => self.have_denials_become_successes(),
         }
+    }
+
+    /// A new bot adds 4xx, but takes no successes away.
+    fn have_rejections_cost_successes(&self) -> bool {
+        let before = self.before.counts;
+        let expected = self.extrapolate(before.successes.into());
+        let successes = f64::from(self.since.successes);
+        let have_successes_fallen = successes < BOTS_MIN_SUCCESS_RATE * expected;
+        // The standard deviation of a count of random events is its square root.
+        let is_sure_loss = expected - successes >= LOSS_DEVIATIONS * expected.sqrt();
+        let has_new_clients =
+            self.since.answers() as f64 > NEW_CLIENTS_RATE * self.extrapolate(before.answers());
+        have_successes_fallen && (is_sure_loss || !has_new_clients)
+    }
+
+    /// A bot that leaves takes denials away, but adds no successes.
+    fn have_denials_become_successes(&self) -> bool {
+        let before = self.before.counts;
+        // Compare numbers, because more successes alone lower the share of denials too.
+        let expected_denials = self.extrapolate(before.denials.into());
+        let lost_denials = expected_denials - f64::from(self.since.denials);
+        if lost_denials < DRASTIC * expected_denials {
+            return false;
+        }
+
+        let expected_successes = self.extrapolate(before.successes.into());
+        let gain = f64::from(self.since.successes) - expected_successes;
+        let is_beyond_chance = gain >= GAIN_DEVIATIONS * expected_successes.sqrt();
+        let is_sure_gain = is_beyond_chance && gain >= lost_denials / 2.0;
+        is_sure_gain || self.do_peers_deny()
+    }
+
+    /// How many answers of a kind would have come since the change, at their former rate.
+    fn extrapolate(&self, count_before: u64) -> f64 {
+        let scale = self.measure_served_ms() as f64 / self.before.ms.max(1) as f64;
+        count_before as f64 * scale
     }
 
     /// For how long the node has served requests since the change.
@@ -156,6 +197,6 @@ impl Evidence<'_> {
         let (_, later) = node.all.split_at(node.node_time(self.change.from));
         later
             .last()
-            .map_or(0, |last| last.last.since(later[0].first))
+            .map_or(0, |newest| newest.last.since(later[0].first))
     }
 }

@@ -1,4 +1,9 @@
 //! Compares a rise on a route with the same route on the *peers*, which did not get the change.
+//!
+//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
+//! is a run of a route's answers that the agent has summed up, with the times of the first and the
+//! last. An agent with many routes *omits* the small ones from its report, unless their answers
+//! have changed.
 
 use kctl_shared::routes::{RouteCounts, Span};
 use kctl_shared::statistics::Significance;
@@ -55,39 +60,48 @@ impl<'a> Evidence<'a> {
         &self.spans[..self.spans.partition_point(|span| span.last <= end)]
     }
 
-    /// Whether the node does worse than its peers at the same time. Peers with hardly any requests
-    /// on the route only delay the verdict, if the symptom is complete: an outage would hardly
-    /// begin at the very moment of the change.
+    /// Whether the node, with the answers in `sample`, does worse than its peers at the same time.
     pub(super) fn is_above_peers(&self, sample: RouteCounts) -> bool {
-        let is_from_upstream = self.symptom.harm_in(sample) == Harm::UpstreamErrors;
-        if self.change.peers.is_empty() {
-            return !is_from_upstream || self.is_complete();
+        let peers = self.change.peers;
+        let may_be_outage = self.symptom.harm_in(sample) == Harm::UpstreamErrors;
+        if peers.is_empty() {
+            return !may_be_outage || self.spares_no_request();
         }
-        let share = self.share(sample);
-        let peers = self.share(self.peers_since);
-        // A symptom that is new on a peer may be the first sign of a shared outage.
-        let is_new_on_peers = peers.hits > 0 && self.share(self.peers_before).hits == 0;
+        if self.differs_from_peers_beyond_chance(sample) {
+            return true;
+        }
+
+        // The peers have too few answers to tell. If all omit the route, they saw no outage on it.
+        let is_omitted_by_all = peers.iter().all(|peer| self.is_omitted_by(peer));
+        if may_be_outage && !is_omitted_by_all {
+            return false;
+        }
+        self.has_waited_enough_for_peers(sample)
+    }
+
+    fn differs_from_peers_beyond_chance(&self, sample: RouteCounts) -> bool {
+        let on_peers = self.share(self.peers_since);
+        // A symptom that is new on a peer may be the first sign of a shared outage, so be stricter.
+        let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
         let tries = if is_new_on_peers {
             JUDGEMENTS
         } else {
             self.count_tries()
         };
-        if find_chance(share, peers) <= PEER_CHANCE / tries {
-            return true;
-        }
-        // A peer lists a small route among many only if its answers have changed.
-        let is_omitted = self
-            .change
-            .peers
-            .iter()
-            .all(|peer| self.is_omitted_by(peer));
-        if is_from_upstream && !is_omitted {
-            return false;
-        }
+        find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
+    }
+
+    /// Peers with hardly any requests on the route only delay the verdict, if the symptom spares no
+    /// request here: an outage would hardly begin at the very moment of the change.
+    fn has_waited_enough_for_peers(&self, sample: RouteCounts) -> bool {
         let watched_ms = self.change.node.measured_at.since(self.change.from);
-        if peers.total == 0 && self.share(self.peers_before).total == 0 {
-            return watched_ms >= PEER_GRACE_MS && self.is_complete();
+        let on_peers = self.share(self.peers_since);
+        let is_unused_on_peers = on_peers.total == 0 && self.share(self.peers_before).total == 0;
+        if is_unused_on_peers {
+            return watched_ms >= PEER_GRACE_MS && self.spares_no_request();
         }
-        watched_ms >= RARE_PEER_GRACE_MS && share.hits == share.total && peers.hits == 0
+        let on_node = self.share(sample);
+        let hits_all_and_only_here = on_node.hits == on_node.total && on_peers.hits == 0;
+        watched_ms >= RARE_PEER_GRACE_MS && hits_all_and_only_here
     }
 }

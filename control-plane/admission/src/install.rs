@@ -146,12 +146,14 @@ fn version_of(
     digest: &Digest,
     request: &v1::InstallRequest,
 ) -> Result<String, Fault> {
+    // A *provisional* release was uploaded only for a rehearsal. The real install would upload it
+    // again and replace its version, so a plain dry run ignores it.
+    let is_plain_dry_run = request.dry_run && !request.rehearse;
     match state
         .releases
         .get(digest)
         .filter(|release| release.plugin == change.plugin)
-        // The upload of the real install would replace the version of a provisional release.
-        .filter(|release| !(release.provisional && request.dry_run && !request.rehearse))
+        .filter(|release| !(release.provisional && is_plain_dry_run))
     {
         Some(release) => Ok(release.version.clone()),
         None if request.dry_run => {

@@ -1,4 +1,8 @@
 //! Chooses the releases that a request or the setting `keep_releases` deletes.
+//!
+//! The request selects *candidates*. A candidate stays if there is a [`Need`] for it: a group, a
+//! node or an operation uses it, or the next undo would return to it. With `--give-up-undo`, the
+//! last reason does not count.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +18,7 @@ use kctl_views::ViewSources;
 
 use crate::request;
 
+/// A planned deletion, and the answer that describes it.
 #[derive(Debug, Default)]
 pub struct Pruning {
     /// One for each plugin.
@@ -22,6 +27,8 @@ pub struct Pruning {
     pub response: v1::PruneResponse,
 }
 
+/// Plans the deletion of one named release, or of all but the newest few.
+///
 /// # Errors
 /// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`.
 pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
@@ -60,7 +67,8 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
     ))
 }
 
-/// Counts only releases that were installed once. Any other may be waiting for its install.
+/// Plans the deletions for `keep_releases`. Counts only releases that were installed once, because
+/// any other may be waiting for its install.
 pub fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
     let releases = sources
         .state
@@ -137,13 +145,14 @@ fn select_unneeded(
 }
 
 fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {
-    match pruning::find_need(sources.state, release, gives_up_undo) {
-        // The undo comes last, because its hint promises that one option is enough.
-        weak_need @ (None | Some(Need::Undo(_))) => find_running_node(sources, release)
-            .or_else(|| find_excused_node(sources, release))
-            .or(weak_need),
-        need => need,
+    let need_in_state = pruning::find_need(sources.state, release, gives_up_undo);
+    if !matches!(need_in_state, None | Some(Need::Undo(_))) {
+        return need_in_state;
     }
+    // Name a node before the undo, whose hint promises that `--give-up-undo` is enough.
+    find_running_node(sources, release)
+        .or_else(|| find_excused_node(sources, release))
+        .or(need_in_state)
 }
 
 fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {

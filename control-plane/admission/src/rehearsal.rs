@@ -1,6 +1,10 @@
 //! Decides whether an install is rehearsed, and builds the operation of `--dry-run --rehearse`.
 //!
 //! That dry run is an operation, so the cluster cleans up after it even if its client has gone.
+//!
+//! A *rehearsal* sends the same requests through the former and the new release, in temporary
+//! (*scratch*) Kongs on one node. It is part of the *preflight*, the step that tests a release.
+//! Members store it from feature level 5.
 
 use kctl_core::rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_core::rollout::runbook;
@@ -35,6 +39,7 @@ fn replaces_other_code(sources: ViewSources<'_>, operation: &Operation) -> bool 
     if let Some(previous) = operation.previous {
         return previous != operation.release;
     }
+    // `--replace` takes over a copy that was installed by hand.
     operation.adopt
         && operation
             .nodes()
@@ -78,6 +83,7 @@ pub(super) fn reduce_to_rehearsal(
             "there is no former release to compare with"
         }));
     };
+    // A report at this point means that `decide` has skipped the rehearsal, and says why.
     if let Some(gap) = rehearsal.report().and_then(|report| report.gaps.first()) {
         return Err(reject(&gap.reason));
     }
@@ -116,6 +122,7 @@ pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
             _ => None,
         })
         .collect();
+    // The loop changes each operation while it reads the others.
     let copies: Vec<_> = dry_runs.iter().map(|part| Operation::clone(part)).collect();
     for operation in dry_runs {
         let siblings: Vec<_> = copies

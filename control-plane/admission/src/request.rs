@@ -1,5 +1,7 @@
 //! Parses and validates the fields that many API requests share: names, targets, ids and reasons.
 
+use std::collections::BTreeSet;
+
 use kctl_core::state::grouping;
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::target::Target;
@@ -33,23 +35,21 @@ pub fn parse_digest(text: &str) -> Result<Digest, Fault> {
 
 pub fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> {
     let target = target.unwrap_or_default();
-    match (target.all_nodes, target.nodes.is_empty()) {
-        (true, true) => Ok(Target::AllNodes),
-        (false, false) => Ok(Target::Nodes(
-            target
-                .nodes
-                .iter()
-                .map(|id| parse_node(id))
-                .collect::<Result<_, _>>()?,
-        )),
-        _ => Err(Fault::new(
-            Code::TARGET_REQUIRED,
-            "a change needs exactly one target: all nodes, or named nodes",
-        )
-        .hint("add --all-nodes or --node NODE")),
+    let names_nodes = !target.nodes.is_empty();
+    if target.all_nodes == names_nodes {
+        let message = "a change needs exactly one target: all nodes, or named nodes";
+        return Err(
+            Fault::new(Code::TARGET_REQUIRED, message).hint("add --all-nodes or --node NODE")
+        );
     }
+    if target.all_nodes {
+        return Ok(Target::AllNodes);
+    }
+    let nodes = target.nodes.iter().map(|id| parse_node(id));
+    Ok(Target::Nodes(nodes.collect::<Result<_, _>>()?))
 }
 
+/// Returns the UUID in the one spelling that the state stores: lower case, with hyphens.
 pub fn parse_request_id(id: &str) -> Result<String, Fault> {
     match uuid::Uuid::parse_str(id) {
         Ok(id) => Ok(id.to_string()),
@@ -78,31 +78,9 @@ pub fn resolve_target(
     group: &GroupName,
     target: &Target,
 ) -> Result<Vec<NodeId>, Fault> {
-    if let Target::Nodes(named) = target
-        && let Some(unknown_node) = named
-            .iter()
-            .find(|id| state.nodes.get(id).is_none_or(|node| &node.group != group))
-    {
-        return Err(Fault::new(
-            Code::NODE_NOT_FOUND,
-            format!("there is no node {unknown_node} in group {group}"),
-        )
-        .hint("kctl node list"));
-    }
-
-    if let Target::Nodes(named) = target
-        && let Some(leaving_node) = named.iter().find(|id| {
-            state
-                .nodes
-                .get(*id)
-                .is_some_and(|node| node.leaving.is_some())
-        })
-    {
-        return Err(Fault::new(
-            Code::NODE_LEAVING,
-            format!("node {leaving_node} is being decommissioned"),
-        )
-        .hint("leave it out, or wait until it is gone: kctl node list"));
+    if let Target::Nodes(named) = target {
+        ensure_in_group(state, group, named)?;
+        ensure_not_leaving(state, named)?;
     }
 
     let nodes: Vec<_> = state
@@ -118,6 +96,33 @@ pub fn resolve_target(
     }
     grouping::check(state, group)?;
     Ok(nodes)
+}
+
+fn ensure_in_group(
+    state: &ClusterState,
+    group: &GroupName,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<(), Fault> {
+    for id in nodes {
+        if state.nodes.get(id).is_none_or(|node| node.group != *group) {
+            let message = format!("there is no node {id} in group {group}");
+            return Err(Fault::new(Code::NODE_NOT_FOUND, message).hint("kctl node list"));
+        }
+    }
+    Ok(())
+}
+
+fn ensure_not_leaving(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<(), Fault> {
+    for id in nodes {
+        if let Some(node) = state.nodes.get(id)
+            && node.leaving.is_some()
+        {
+            let message = format!("node {id} is being decommissioned");
+            return Err(Fault::new(Code::NODE_LEAVING, message)
+                .hint("leave it out, or wait until it is gone: kctl node list"));
+        }
+    }
+    Ok(())
 }
 
 /// Hash over what was asked for, to tell a retry from another request with the same id.

@@ -1,5 +1,9 @@
 //! Shows what agents cannot see of requests: in the view of a node, and as one warning before a
 //! change whose check on traffic it weakens.
+//!
+//! A *blind spot* is a property of requests that an agent cannot see, such as their status or their
+//! time. [`Unseen`] names it, and sorts the gravest first. Its *cause* is a text such as "the
+//! access log is off".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +21,9 @@ use crate::ViewSources;
 /// The change's nodes with the gravest blind spot. `kctl doctor` lists all.
 #[derive(Default)]
 struct Blindness<'a> {
-    /// Those of the first of these nodes.
+    /// All blind spots of the first of these nodes, with their causes.
     causes: BTreeMap<Unseen, &'a str>,
-    /// Empty if it is all of them.
+    /// Empty if every node of the change has this blind spot.
     nodes: Vec<&'a str>,
 }
 
@@ -101,7 +105,7 @@ impl<'a> ViewSources<'a> {
                 .all(|status| !status.kong.in_use.contains(operation.plugin.as_str()))
     }
 
-    /// Includes the group's nodes that have measured nothing, as a blind node may not have.
+    /// The group's own nodes, and its data planes in other groups that have measured traffic.
     fn list_serving_nodes(&self, group: &GroupName) -> BTreeSet<&'a NodeId> {
         let measuring = NodeTraffic::of_serving_nodes(self.state, self.fleet, group);
         let own = self
@@ -120,11 +124,13 @@ impl<'a> ViewSources<'a> {
             .filter_map(|node| Some((node, self.fleet.status(node)?.traffic.as_ref()?)))
             .collect();
         let has_traffic = reports.iter().any(|(_, report)| has_had_requests(report));
+        // Without traffic, only the gravest blind spots are worth a warning.
         let matters = |unseen| has_traffic || matches!(unseen, Unseen::Statuses | Unseen::Paths);
 
         let spots_by_node = reports
             .iter()
             .map(|(node, report)| (*node, blind_spots::list(&report.blind_spots)));
+        // Group the nodes by their gravest blind spot, and keep the first group.
         let mut by_gravest = BTreeMap::<Unseen, Blindness<'_>>::new();
         for (node, spots) in spots_by_node {
             if let Some(&(gravest, _)) = spots.first()

@@ -1,6 +1,6 @@
 //! The view of a plugin in a group: its release, and how many of its nodes run it.
 
-use kctl_core::state::model::{Plugin, RockOrigin};
+use kctl_core::state::model::{Plugin, Release, RockOrigin};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
 use kctl_shared::digest::{Digest, FileEntry};
@@ -15,7 +15,7 @@ impl ViewSources<'_> {
         let mut views = Vec::new();
         for (group, record) in &self.state.groups {
             for (name, plugin) in &record.plugins {
-                // The dry run of an adoption has an entry only to hold its lock.
+                // Skip a plugin that is not installed, and that only a dry run has locked.
                 if plugin.release.is_some() || self.state.running_change(plugin).is_some() {
                     views.push(self.plugin(group, name, plugin));
                 }
@@ -59,9 +59,6 @@ impl ViewSources<'_> {
         let references = operation.map_or(0, |operation| operation.entities.len() as u32);
         v1::PluginView {
             name: name.to_string(),
-            version: release
-                .map(|release| release.version.clone())
-                .unwrap_or_default(),
             digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
             group: group.to_string(),
             stage: stage.into(),
@@ -71,12 +68,6 @@ impl ViewSources<'_> {
             operation: operation
                 .map(|operation| operation.id.to_string())
                 .unwrap_or_default(),
-            files: release.map_or_else(Vec::new, |release| {
-                release.files.iter().map(file_view).collect()
-            }),
-            modules: release.map_or_else(Vec::new, |release| {
-                release.extras.iter().map(file_view).collect()
-            }),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
             references,
             method: installed
@@ -85,21 +76,13 @@ impl ViewSources<'_> {
             place: installed
                 .map(|installed| installed.method.directory().into())
                 .unwrap_or_default(),
-            nginx: release.map_or_else(Vec::new, |release| {
-                release.nginx.iter().map(ToString::to_string).collect()
-            }),
             set_nginx: installed.is_some_and(|installed| installed.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
-            origin: release
-                .and_then(|release| release.origin.as_deref())
-                .map(rock_origin),
-            libraries: release.map_or_else(Vec::new, |release| {
-                release.libraries.iter().map(rock_origin).collect()
-            }),
             target_nodes: match &plugin.target {
                 Target::AllNodes => Vec::new(),
                 Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),
             },
+            ..release.map(describe_release).unwrap_or_default()
         }
     }
 
@@ -138,6 +121,19 @@ impl ViewSources<'_> {
             .filter(|status| status.stage == Stage::Enabled)
             .filter(|status| status.loaded.as_ref().map(|release| release.digest) == digest)
             .count() as u32
+    }
+}
+
+/// A view with only the fields that come from the release.
+fn describe_release(release: &Release) -> v1::PluginView {
+    v1::PluginView {
+        version: release.version.clone(),
+        files: release.files.iter().map(file_view).collect(),
+        modules: release.extras.iter().map(file_view).collect(),
+        nginx: release.nginx.iter().map(ToString::to_string).collect(),
+        origin: release.origin.as_deref().map(rock_origin),
+        libraries: release.libraries.iter().map(rock_origin).collect(),
+        ..Default::default()
     }
 }
 

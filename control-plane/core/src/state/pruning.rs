@@ -64,7 +64,8 @@ impl Need {
     }
 }
 
-/// The strongest reason in the replicated state to keep the release.
+/// The strongest reason in the replicated state to keep the release. With `gives_up_undo`, the user
+/// accepts that the next undo becomes impossible.
 pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -> Option<Need> {
     let Release { plugin, digest, .. } = release;
     for (name, group) in &state.groups {
@@ -101,6 +102,7 @@ pub fn list_older<'a>(
     keep: usize,
 ) -> Vec<&'a Release> {
     let mut releases: Vec<&Release> = releases.collect();
+    // Make two runs for each plugin, each with the last used first. `retained`: installed once.
     releases.sort_by_cached_key(|release| {
         (
             &release.plugin,
@@ -126,7 +128,8 @@ fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
         .fold(release.registered_at, Timestamp::max)
 }
 
-/// Skips releases that have gone already, so that two requests may overlap.
+/// Deletes the releases, given with their versions. Skips those that have gone already, so that two
+/// requests may overlap.
 pub(super) fn prune(
     state: &mut ClusterState,
     plugin: &PluginName,

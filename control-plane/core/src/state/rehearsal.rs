@@ -1,4 +1,9 @@
 //! Records which node rehearses an upgrade, and what it found.
+//!
+//! A *rehearsal* compares the former and the new release in temporary Kongs. One node, the
+//! *rehearser*, runs it in the step `Preflight`. A *grant* allows a node to act in a step, and a
+//! *verdict* is its result. A command is *superseded* if the state has changed since the leader
+//! planned it.
 
 use std::sync::Arc;
 
@@ -13,6 +18,7 @@ use super::progress::{
     ensure_step_may_run, grant_step, operation_at_step, operation_mut, superseded,
 };
 
+/// Makes `node` the rehearser, and lets it run its preflight.
 pub(super) fn assign(
     state: &mut ClusterState,
     at: LogStamp,
@@ -25,6 +31,7 @@ pub(super) fn assign(
     if !unfinished_rehearsal(operation, step)?.needs_node(preflight) {
         return Err(superseded(id, "another node rehearses it"));
     }
+    // The node must not have begun its preflight, or must have passed it.
     let is_free = preflight
         .nodes
         .get(&node)
@@ -49,6 +56,7 @@ pub(super) fn assign(
     grant_step(state, at, id, step, vec![node])
 }
 
+/// Stores the report. `rehearser` is `None` if the leader found no node that could rehearse.
 pub(super) fn conclude(
     state: &mut ClusterState,
     at: LogStamp,

@@ -46,7 +46,7 @@ impl UploadReservation {
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
     reservations: Mutex<Vec<Weak<BTreeSet<Digest>>>>,
-    /// A second sweep would mark files again that were stored during the first.
+    /// Held during a sweep. A second one would mark files again that were stored meanwhile.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -71,6 +71,7 @@ impl Artifacts {
         let reservation = self.reserve([digest].into());
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
+            // An error means that the sender was dropped without `end`.
             if ended.await.is_err() {
                 tokio::time::sleep(LATE_COMMIT).await;
             }

@@ -1,4 +1,8 @@
-//! Sums both sides of the comparison by route, and chooses the routes to show.
+//! Builds the table that compares each route's traffic with the old and with the new release.
+//!
+//! Each *side* of the table sums the samples of several nodes. An agent with many routes *lists*
+//! only some and *omits* the rest. A route's label is *certain* if the plugin surely runs there,
+//! and *ambiguous* if it stands for several routes that the access log cannot tell apart.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,9 +48,32 @@ pub(super) fn compare(
         };
     };
 
-    let reports = || old.reports().chain(new.reports());
+    let mut reports = old.reports().chain(new.reports());
+    let routes = rank_routes(&old, &new);
+    let is_each_route_known = reports.all(|report| !report.omits_routes)
+        && routes.iter().all(|route| !route.label.is_ambiguous);
+    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let shown = routes.iter().take(MAX_SHOWN_ROUTES);
+    v1::RoutesView {
+        unknown: String::new(),
+        count,
+        total: Some(v1::RouteView {
+            name: String::new(),
+            certain: true,
+            old: old.sum_all_routes().map(figures_view),
+            new: new.sum_all_routes().map(figures_view),
+        }),
+        listed: shown.map(ComparedRoute::view).collect(),
+        omitted: to_u32(routes.len().saturating_sub(MAX_SHOWN_ROUTES)),
+        idle: is_each_route_known.then(|| count.saturating_sub(to_u32(routes.len()))),
+    }
+}
+
+/// Lists the routes with answers: those that differ most come first, then the busiest.
+fn rank_routes<'a>(old: &Side<'a>, new: &Side<'a>) -> Vec<ComparedRoute<'a>> {
+    let reports = old.reports().chain(new.reports());
     let mut labels = BTreeMap::new();
-    for (key, route) in reports().flat_map(|report| &report.listed) {
+    for (key, route) in reports.flat_map(|report| &report.listed) {
         let label = labels.entry(*key).or_insert(&route.label);
         // One node's doubt applies to the sum.
         if !route.label.is_certain {
@@ -67,24 +94,7 @@ pub(super) fn compare(
         .filter(|route| route.answers() > 0)
         .collect();
     routes.sort_by_cached_key(|route| Reverse((route.measure_difference(), route.answers())));
-
-    let is_each_route_known = reports().all(|report| !report.omits_routes)
-        && routes.iter().all(|route| !route.label.is_ambiguous);
-    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let shown = routes.iter().take(MAX_SHOWN_ROUTES);
-    v1::RoutesView {
-        unknown: String::new(),
-        count,
-        total: Some(v1::RouteView {
-            name: String::new(),
-            certain: true,
-            old: old.sum_all_routes().map(figures_view),
-            new: new.sum_all_routes().map(figures_view),
-        }),
-        listed: shown.map(ComparedRoute::view).collect(),
-        omitted: to_u32(routes.len().saturating_sub(MAX_SHOWN_ROUTES)),
-        idle: is_each_route_known.then(|| count.saturating_sub(to_u32(routes.len()))),
-    }
+    routes
 }
 
 /// The node's report on the routes, or why it has none.
@@ -154,7 +164,7 @@ impl ComparedRoute<'_> {
             .sum()
     }
 
-    /// The G statistic of the clearest difference in either direction; 0 if chance explains all.
+    /// How clearly the two sides differ in any column, as a G statistic. 0 if chance explains all.
     fn measure_difference(&self) -> u64 {
         let old_shares = list_shares(self.old.unwrap_or_default());
         let new_shares = list_shares(self.new.unwrap_or_default());

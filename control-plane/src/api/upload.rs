@@ -91,28 +91,8 @@ impl Api {
         mut release: Release,
         artifact: Blob,
     ) -> Result<v1::UploadResponse, Fault> {
-        // The feature level says what all members can store: the plugin's origin from level 3, and
-        // those of its libraries from level 4. An install works without them.
         let level = self.consensus.with_state(|state| state.level());
-        if level < Level::FIVE {
-            if let Some(file) = release.find_server_options_or_compiled_library() {
-                let message = format!("a release with {file} needs feature level 5 on all members");
-                return Err(Fault::new(Code::FEATURE_LEVEL, message)
-                    .hint("finish the upgrade: kctl status"));
-            }
-            release.provisional = false;
-        }
-        if level < Level::THREE {
-            release.origin = None;
-        }
-        if level < Level::FOUR {
-            if !release.runtime().is_lua() {
-                let message = "a plugin in Go needs feature level 4 on all members";
-                return Err(Fault::new(Code::FEATURE_LEVEL, message)
-                    .hint("finish the upgrade: kctl status"));
-            }
-            release.libraries.clear();
-        }
+        fit_to_level(&mut release, level)?;
 
         // An agent may upload only a plugin that `kctl node adopt` has asked it for.
         let digest = release.digest;
@@ -126,6 +106,7 @@ impl Api {
         let was_registered = self
             .consensus
             .with_state(|state| state.releases.contains_key(&digest));
+        // Until the catalogue has the release, only this keeps members from deleting its file.
         let reservation = self.artifacts.reserve_for_upload(digest);
         self.artifacts.put(&digest, artifact).await?;
         let copies = self.artifacts.replicate(&digest).await?;
@@ -137,6 +118,31 @@ impl Api {
             stored: !was_registered,
         })
     }
+}
+
+/// Fits the release to the feature level, which says what all members can store. Drops the facts
+/// that an install can do without, and rejects a release that needs more.
+fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
+    let reject = |what: &str, needed: Level| {
+        let message = format!("{what} needs feature level {needed} on all members");
+        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"))
+    };
+    if level < Level::FIVE {
+        if let Some(file) = release.find_server_options_or_compiled_library() {
+            return reject(&format!("a release with {file}"), Level::FIVE);
+        }
+        release.provisional = false;
+    }
+    if level < Level::FOUR {
+        if !release.runtime().is_lua() {
+            return reject("a plugin in Go", Level::FOUR);
+        }
+        release.libraries.clear();
+    }
+    if level < Level::THREE {
+        release.origin = None;
+    }
+    Ok(())
 }
 
 /// Checks that the header describes the package, and builds the release's record.

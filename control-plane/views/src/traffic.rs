@@ -3,6 +3,9 @@
 //! The new side is the traffic of the changed nodes since each loaded the release. The old side is
 //! the traffic of the other nodes during the same time. If no other node is left, it is the changed
 //! nodes' own traffic from before.
+//!
+//! A node's *history* has the counts of all its requests. A *series* has those of the access log,
+//! in *spans* of time on the node's own clock.
 
 mod routes;
 

@@ -4,6 +4,9 @@
 //! A release is identified by the digest of its files. A version never changes its content, the
 //! plugins of a group must agree on the modules that they share, and a group may require
 //! signatures.
+//!
+//! A release is *provisional* while only dry runs have used it. Other content may then take its
+//! version. It is *retained* once an operation has installed it.
 
 use std::collections::BTreeSet;
 

@@ -110,6 +110,7 @@ impl Api {
             .await
     }
 
+    /// Like [`Self::compare_with_kong`], as if Kong had the schemas and objects of `assumptions`.
     pub(super) async fn compare_assuming(
         &self,
         group: GroupName,

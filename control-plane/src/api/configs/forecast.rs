@@ -1,4 +1,12 @@
 //! Compares a request with Kong as it will be after installs, and after decK has run.
+//!
+//! `kctl diff` may plan configurations for a release that is not installed yet, or for a route that
+//! decK, Kong's tool for declarative files, has yet to create. The request brings these schemas and
+//! objects as *assumptions*, and an agent compares as if Kong had them.
+//!
+//! The *forecast* adds two lists to the comparison. An *awaited* object is an assumed one that a
+//! configuration needs. An *inherited* configuration is in Kong already, and an assumed schema will
+//! apply to it.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +19,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 use serde_json::Value;
 
+use super::compare::ComparedRequest;
 use super::{non_empty, parse_allowed_group, parse_change};
 use crate::api::{Api, request};
 
@@ -37,15 +46,7 @@ impl Api {
             .compare_assuming(group, parse_change(&configs)?, None, assumptions)
             .await?;
 
-        // The entries of the request have the lowest numbers.
-        let comparison = &compared.answer.comparison;
-        let described_ids = comparison
-            .ids
-            .range(..configs.configs.len())
-            .map(|(_, id)| id);
-        let changed_ids = comparison.changes.iter().map(|change| &change.id);
-        let requested_ids: BTreeSet<&String> = described_ids.chain(changed_ids).collect();
-
+        let requested_ids = find_requested_ids(&compared, configs.configs.len());
         let forecast = &compared.answer.forecast;
         Ok(v1::ConfigForecast {
             comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
@@ -68,6 +69,15 @@ impl Api {
             }),
         })
     }
+}
+
+/// The ids of the configurations that the request describes or changes.
+fn find_requested_ids(compared: &ComparedRequest, entry_count: usize) -> BTreeSet<&String> {
+    let comparison = &compared.answer.comparison;
+    // `ids` is keyed by the position of an entry, and those of the request come first.
+    let described_ids = comparison.ids.range(..entry_count).map(|(_, id)| id);
+    let changed_ids = comparison.changes.iter().map(|change| &change.id);
+    described_ids.chain(changed_ids).collect()
 }
 
 fn inherited_view(

@@ -152,7 +152,7 @@ impl<'a> OpenWatch<'a> {
             peers: &[],
         }));
 
-        // Clear harm needs no further evidence.
+        // Of each kind of harm, a clear finding sorts first and replaces the others.
         let findings = &mut judged.findings;
         finding::sort_findings(findings);
         findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());

@@ -27,11 +27,12 @@ impl<'a> Evidence<'a> {
         let rise = self
             .share(self.since)
             .rise_over(self.share(self.before.counts));
+        let margin = 0.0;
         shares::is_shared_by_peers(
             rise,
             self.share(self.peers_before),
             self.share(self.peers_since),
-            0.0,
+            margin,
         )
     }
 

@@ -1,8 +1,9 @@
 //! One member of the control plane.
 //!
-//! The pure core is a separate crate: [`state`] (the replicated state and `apply`), [`desired`]
-//! (`node_spec`), [`rollout`] (`plan`), [`views`] (what users see). This crate is the shell around
-//! it. Its tasks and the data between them:
+//! The decisions are in pure crates: [`kctl_core`] (`apply`, `node_spec` and `plan`),
+//! [`kctl_admission`] (what a request leads to) and [`kctl_views`] (what users see). [`kctl_raft`]
+//! and [`kctl_storage`] keep the data. This crate serves gRPC and HTTP on top of them. Its tasks
+//! and the data between them:
 //!
 //! ```text
 //! agents ──▶ api::agent ──▶ inventory ──watch──▶ orchestrator ──propose──▶ raft ──▶ state
@@ -14,6 +15,9 @@
 //!
 //! Watches carry state (the newest value wins), channels carry requests. [`server`] connects
 //! everything, [`ports`] are its access to network and disks, [`entry`] is the command line.
+//!
+//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-core`,
+//! `kctl-views`, `kctl-admission`, `kctl-inventory`, `kctl-raft`, `kctl-storage`.
 
 pub mod access;
 pub mod api;

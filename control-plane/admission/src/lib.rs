@@ -5,6 +5,9 @@
 //! A member's API proposes what is decided here. `apply` checks the operation again, because the
 //! state can change in between.
 //!
+//! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. A request is a
+//! *retry* if an earlier one had the same id and the same body.
+//!
 //! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 

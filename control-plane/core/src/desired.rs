@@ -455,6 +455,7 @@ fn choose_entity_task<'a>(
         let operation = state.running_operation(plugin)?;
         Some((operation, entity_task(operation, node)?))
     });
+    // Older members take the first task, and all members must derive the same spec.
     let (_, task) = if entity_queue::is_ordered(state) {
         tasks.min_by_key(|(operation, _)| entity_queue::rank(operation))?
     } else {

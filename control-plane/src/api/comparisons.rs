@@ -222,6 +222,7 @@ impl Api {
     ) -> Result<(), Fault> {
         let time_limit = question.time_limit();
         let question = Question {
+            // The first node has checked the entries against the schemas.
             is_validated: true,
             ..question.clone()
         };

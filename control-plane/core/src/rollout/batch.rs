@@ -83,7 +83,8 @@ pub(crate) fn check_siblings_caught_up(
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
-        // In an unordered queue, such a sibling may be waiting for this operation.
+        // With older members, an applier takes its tasks in no fixed order. A sibling in its queue
+        // may then be waiting for this operation.
         .filter(|other| {
             entity_queue::is_ordered(round.state) || !is_queued_for_applier(round, other)
         })
@@ -96,7 +97,8 @@ pub(crate) fn check_siblings_caught_up(
     Some(waiting_on_batch(operation, message))
 }
 
-/// A mere rehearsal deletes its files in place of the waves. A sibling's preflight may need them.
+/// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That
+/// must wait like a wave, because a sibling's preflight may need the files.
 fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
     step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
 }

@@ -68,7 +68,9 @@ pub(crate) fn plan_entity_work(
     }
     let found = match applier_report(round) {
         Some((scan, _)) => scan.entities.len(),
-        None => usize::from(is_found_while_queued(round, step)),
+        // Without a scan, the number is unknown.
+        None if is_found_while_queued(round, step) => 1,
+        None => 0,
     };
     if found == 0 {
         return None;

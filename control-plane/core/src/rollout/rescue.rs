@@ -5,7 +5,7 @@
 //!
 //! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
 //!   release, and each agent deletes the files as soon as it can;
-//! - excuses nodes that are held or unreachable;
+//! - goes on without (*excuses*) nodes that are held or unreachable;
 //! - does not count stuck nodes against the limits on parallel reloads.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.

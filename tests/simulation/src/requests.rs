@@ -181,10 +181,13 @@ pub struct RequestOptions {
 }
 
 impl RequestOptions {
-    /// The id is a UUID that begins with `serial`.
+    /// The id is a UUID that sorts like the digits of `serial`, 10 before 9. So a later operation
+    /// may be planned first, as with random ids.
     pub fn new(serial: u64, policy: v1::RolloutPolicy) -> Self {
+        let digits = serial.to_string();
+        let id = format!("{digits:0<8}-{:04}-4000-8000-000000000000", digits.len());
         Self {
-            id: OperationId::new(format!("{serial:08}-0000-4000-8000-000000000000")),
+            id: OperationId::new(id),
             policy,
         }
     }

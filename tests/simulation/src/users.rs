@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::Command;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
+use kctl_shared::spec::Purpose;
 use kctl_views::ViewSources;
 use rand::RngExt as _;
 
@@ -65,7 +67,7 @@ impl World {
             .groups
             .values()
             .any(|group| group.plugins.contains_key(&plugin));
-        let commands = self.members[member].view(self.now, |sources| {
+        let commands = self.admit(member, |sources| {
             if is_undo && let Some(undo) = requests::undo(sources, &plugin, &options) {
                 Some(undo)
             } else if is_removal && is_installed {
@@ -91,9 +93,8 @@ impl World {
         let mut parts = Vec::new();
         for number in 0..PLUGINS.len() {
             let options = batch.for_part(number);
-            let commands = self.members[member].view(self.now, |sources| {
-                expand(sources, &plugin(number), &options)
-            })?;
+            let commands =
+                self.admit(member, |sources| expand(sources, &plugin(number), &options))?;
             parts.push(commands);
             ids.push(options.id);
         }
@@ -104,6 +105,31 @@ impl World {
         }
         self.propose(member, requests::into_batch(parts, batch.id.as_str()), None);
         ids.pop()
+    }
+
+    /// Turns a request into commands, by what the member knows.
+    fn admit(
+        &self,
+        member: usize,
+        request: impl FnOnce(ViewSources<'_>) -> Option<Vec<Command>>,
+    ) -> Option<Vec<Command>> {
+        let member = &self.members[member];
+        if !self.is_regression {
+            return member.view(self.now, request);
+        }
+
+        // The runs that these seeds reproduce had the nodes in the order of their ids, and only
+        // plain changes. Without reports, admission keeps that order.
+        let fleet = &Fleet::default();
+        let mut commands = member.view(self.now, |sources| {
+            request(ViewSources { fleet, ..sources })
+        })?;
+        for command in &mut commands {
+            if let Command::StartOperation { operation } = command {
+                operation.policy.purpose = Purpose::Change;
+            }
+        }
+        Some(commands)
     }
 
     /// Tells the checker which Admin APIs the member knew when it ordered the operation's steps.

@@ -146,6 +146,8 @@ pub struct World {
     pub config_store: ConfigStore,
     /// Whether users change configurations in this run.
     pub configures: bool,
+    /// The seed is one of those that once violated an invariant.
+    pub is_regression: bool,
     /// Configurations have a generator of their own, so that they do not shift the draws of `rng`.
     pub config_rng: SmallRng,
     pub pods: Pods,
@@ -188,6 +190,7 @@ impl World {
             // Every fourth seed changes configurations.
             // The regression seeds do not, so that they still replay the runs that once failed.
             configures: seed % 4 == 3 && !super::REGRESSION_SEEDS.contains(&seed),
+            is_regression: super::REGRESSION_SEEDS.contains(&seed),
             config_rng: SmallRng::seed_from_u64(!seed),
             pods: Pods::of(seed),
             streams: BTreeMap::new(),

@@ -7,10 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use crate::cluster::get;
-use crate::kong_nodes::str_field;
+use crate::dev_node::DevNode;
 use crate::until;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
@@ -27,18 +25,18 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn start(nodes: &[Value]) -> Self {
+    pub fn start(nodes: &[DevNode]) -> Self {
         Self::start_with(nodes, |url| get(url).ok().map(|(status, _)| status))
     }
 
     /// `send` makes one request for a URL with a query, and returns its status.
-    pub fn start_with(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
+    pub fn start_with(nodes: &[DevNode], send: fn(&str) -> Option<u16>) -> Self {
         // Tests check that kctl never prints this key.
         Self::spawn(nodes, "/r?key=opensesame", REQUEST_INTERVAL, send)
     }
 
     /// Sends up to `per_second` requests for a path and query, one after the other.
-    pub fn start_at_rate(nodes: &[Value], target: &str, per_second: u32) -> Self {
+    pub fn start_at_rate(nodes: &[DevNode], target: &str, per_second: u32) -> Self {
         Self::spawn(
             nodes,
             target,
@@ -48,7 +46,7 @@ impl Clients {
     }
 
     fn spawn(
-        nodes: &[Value],
+        nodes: &[DevNode],
         target: &str,
         interval: Duration,
         send: fn(&str) -> Option<u16>,
@@ -61,7 +59,7 @@ impl Clients {
         for node in nodes {
             let count = Arc::new(AtomicU64::new(0));
             request_counts.push(Arc::clone(&count));
-            let url = format!("{}{target}", str_field(node, "proxy"));
+            let url = format!("{}{target}", node.proxy);
             let should_stop = Arc::clone(&should_stop);
             let error_times = Arc::clone(&error_times);
             threads.push(thread::spawn(move || {

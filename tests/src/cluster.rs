@@ -1,12 +1,8 @@
 //! A development cluster of real processes. Tests change it through `kctl` and inspect it through
 //! Kong's own interfaces.
 //!
-//! `kctl dev` starts the processes and lists them in `dev.json`. Throughout the fixtures, a `node`
-//! or `member` of type [`Value`] is an entry of that file:
-//!
-//! - A node has `id`, the URLs `admin` and `proxy`, the paths `kong`, `conf`, `prefix` and
-//!   `lua_dir`, and the processes `agent_pid` and `kong_pid`.
-//! - A member has `id`, its URLs such as `http`, `data_dir` and `pid`.
+//! `kctl dev` starts the processes and lists them in `dev.json`. A [`DevNode`] is an entry of that
+//! file. So is a `member` of type [`Value`]: it has `id`, URLs such as `http`, `data_dir` and `pid`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -16,6 +12,7 @@ use reqwest::header::HeaderMap;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::dev_node::DevNode;
 use crate::process::{State, state};
 use crate::wait::{record_observation, until};
 
@@ -157,13 +154,13 @@ impl Cluster {
     }
 
     /// The current entry of a node in `dev.json`.
-    pub fn node(&self, id: &str) -> Value {
-        self.nodes().into_iter().find(|n| n["id"] == id).unwrap()
+    pub fn node(&self, id: &str) -> DevNode {
+        self.nodes().into_iter().find(|n| n.id == id).unwrap()
     }
 
     /// How many SIGHUPs the node's Kong master has received.
-    pub fn sighup_count(&self, node: &Value) -> usize {
-        let log = Path::new(node["prefix"].as_str().unwrap()).join("logs/error.log");
+    pub fn sighup_count(&self, node: &DevNode) -> usize {
+        let log = Path::new(&node.prefix).join("logs/error.log");
         std::fs::read_to_string(log)
             .unwrap()
             .matches("signal 1 (SIGHUP) received")
@@ -245,8 +242,8 @@ impl Cluster {
         dev
     }
 
-    pub fn nodes(&self) -> Vec<Value> {
-        self.dev_json()["nodes"].as_array().unwrap().clone()
+    pub fn nodes(&self) -> Vec<DevNode> {
+        serde_json::from_value(self.dev_json()["nodes"].take()).unwrap()
     }
 
     pub fn members(&self) -> Vec<Value> {
@@ -255,8 +252,8 @@ impl Cluster {
 
     /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not
     /// loaded.
-    pub fn loaded_version(&self, node: &Value, plugin: &str) -> Option<String> {
-        let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).ok()?;
+    pub fn loaded_version(&self, node: &DevNode, plugin: &str) -> Option<String> {
+        let (_, root) = get(&format!("{}/", node.admin)).ok()?;
         let entry = &root["plugins"]["available_on_server"][plugin];
         if entry.is_null() || entry == &Value::Bool(false) {
             return None;
@@ -264,8 +261,8 @@ impl Cluster {
         Some(entry["version"].as_str().unwrap_or_default().to_owned())
     }
 
-    pub fn loaded_priority(&self, node: &Value, plugin: &str) -> Option<u64> {
-        let (_, root) = get(&format!("{}/", node["admin"].as_str()?)).ok()?;
+    pub fn loaded_priority(&self, node: &DevNode, plugin: &str) -> Option<u64> {
+        let (_, root) = get(&format!("{}/", node.admin)).ok()?;
         root["plugins"]["available_on_server"][plugin]["priority"].as_u64()
     }
 
@@ -278,8 +275,8 @@ impl Cluster {
     }
 
     /// The entities of `plugin` according to the node's Admin API; `None` if that does not answer.
-    pub fn entities(&self, node: &Value, plugin: &str) -> Option<Vec<Value>> {
-        let (_, list) = get(&format!("{}/plugins", node["admin"].as_str()?)).ok()?;
+    pub fn entities(&self, node: &DevNode, plugin: &str) -> Option<Vec<Value>> {
+        let (_, list) = get(&format!("{}/plugins", node.admin)).ok()?;
         Some(
             list["data"]
                 .as_array()?
@@ -291,8 +288,8 @@ impl Cluster {
     }
 
     /// The value of `plugins` in the node's kong.conf.
-    pub fn plugins_directive(&self, node: &Value) -> String {
-        let text = std::fs::read_to_string(node["conf"].as_str().unwrap()).unwrap();
+    pub fn plugins_directive(&self, node: &DevNode) -> String {
+        let text = std::fs::read_to_string(&node.conf).unwrap();
         let line = text
             .lines()
             .rev()
@@ -302,9 +299,9 @@ impl Cluster {
     }
 
     /// Lua files of `plugin` below a node's directory.
-    pub fn plugin_files(&self, node: &Value, plugin: &str) -> Vec<PathBuf> {
+    pub fn plugin_files(&self, node: &DevNode, plugin: &str) -> Vec<PathBuf> {
         let mut files = Vec::new();
-        let mut pending_dirs = vec![PathBuf::from(node["lua_dir"].as_str().unwrap())];
+        let mut pending_dirs = vec![PathBuf::from(&node.lua_dir)];
         while let Some(dir) = pending_dirs.pop() {
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
                 let path = entry.path();
@@ -320,16 +317,16 @@ impl Cluster {
     }
 
     /// Everything on a node that a rejected plugin must not change.
-    pub fn footprint(&self, node: &Value) -> String {
+    pub fn footprint(&self, node: &DevNode) -> String {
         let read = |p: PathBuf| std::fs::read_to_string(p).unwrap_or_default();
-        let prefix = PathBuf::from(node["prefix"].as_str().unwrap());
+        let prefix = PathBuf::from(&node.prefix);
         let env = read(prefix.join(".kong_env"));
         let mut env: Vec<_> = env.lines().collect();
         env.sort_unstable();
-        let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).unwrap();
+        let (_, root) = get(&format!("{}/", node.admin)).unwrap();
         format!(
             "{}\n{}\n{}",
-            read(node["conf"].as_str().unwrap().into()),
+            read(node.conf.clone().into()),
             env.join("\n"),
             root["pids"]
         )
@@ -459,8 +456,8 @@ pub(crate) fn view_if_waiting(view: Value, reason: &str) -> Option<Value> {
 }
 
 /// A header of the node's proxy response for `path`.
-pub fn proxy_header(node: &Value, path: &str, name: &str) -> Option<String> {
-    let url = format!("{}{path}", node["proxy"].as_str()?);
+pub fn proxy_header(node: &DevNode, path: &str, name: &str) -> Option<String> {
+    let url = format!("{}{path}", node.proxy);
     let response = send_request(reqwest::Method::GET, &url, None).ok()?;
     Some(response.headers.get(name)?.to_str().ok()?.to_owned())
 }

@@ -9,9 +9,10 @@ use std::process::{Child, Command, Stdio};
 
 use kctl_sandbox::dev::ports;
 use procfs::process::Process;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::{Cluster, get, kctl_binary, print_log_tail};
+use crate::dev_node::DevNode;
 use crate::kong_nodes::str_field;
 use crate::process::signal;
 use crate::until;
@@ -23,8 +24,8 @@ const LOG_TAIL_LINES: usize = 60;
 #[derive(Debug)]
 pub struct Pod {
     pub home: PathBuf,
-    /// Like an entry of `dev.json`: `id`, `kong`, `prefix`, `admin` and `proxy`.
-    pub node: Value,
+    /// Has only `id`, `kong`, `prefix`, `admin` and `proxy`.
+    pub node: DevNode,
     pub variables: Vec<(String, String)>,
 }
 
@@ -40,17 +41,21 @@ impl Pod {
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
         let [admin, proxy, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
-        let node = json!({
-            "id": id, "kong": first_node["kong"], "prefix": home.join("prefix"),
-            "admin": format!("http://{admin}"), "proxy": format!("http://{proxy}"),
-        });
+        let node = DevNode {
+            id: id.into(),
+            kong: first_node.kong.clone(),
+            prefix: home.join("prefix").display().to_string(),
+            admin: format!("http://{admin}"),
+            proxy: format!("http://{proxy}"),
+            ..DevNode::default()
+        };
         let mut pod = Self {
             home,
             node,
             variables: Vec::new(),
         };
 
-        let conf = fs::read_to_string(str_field(first_node, "conf")).unwrap();
+        let conf = fs::read_to_string(&first_node.conf).unwrap();
         for (key, value) in conf.lines().filter_map(|line| line.split_once(" = ")) {
             if key == "database" || key.starts_with("pg_") {
                 pod.set_variable(&format!("KONG_{}", key.to_uppercase()), value);
@@ -59,10 +64,7 @@ impl Pod {
 
         let token = cluster.json(&["node", "token", "create"]);
         let [dir, prefix, etc] = ["kctl", "prefix/", "etc"].map(|name| pod.path(name));
-        let bin = Path::new(str_field(first_node, "kong"))
-            .parent()
-            .unwrap()
-            .display();
+        let bin = Path::new(&first_node.kong).parent().unwrap().display();
         let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
         for (name, value) in [
             ("PATH", path.as_str()),
@@ -91,7 +93,7 @@ impl Pod {
     /// The path of Kong's executable. Tests call it by this path, because the stand-in would
     /// otherwise read the machine's kong.conf.
     pub fn kong(&self) -> &str {
-        str_field(&self.node, "kong")
+        &self.node.kong
     }
 
     /// The path of a file in the pod's directory.
@@ -156,7 +158,7 @@ impl Pod {
 
     /// The plugins that the pod's Kong has loaded, if it answers.
     pub fn loaded_plugins(&self) -> Option<Value> {
-        let (_, root) = get(str_field(&self.node, "admin")).ok()?;
+        let (_, root) = get(&self.node.admin).ok()?;
         Some(root["plugins"]["available_on_server"].clone()).filter(Value::is_object)
     }
 
@@ -166,7 +168,7 @@ impl Pod {
         status["nodes"]
             .as_array()?
             .iter()
-            .find(|node| node["id"] == self.node["id"])
+            .find(|node| node["id"] == self.node.id)
             .cloned()
     }
 }

@@ -4,14 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_sandbox::dev::ports;
-use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::kong_nodes::str_field;
+use crate::dev_node::DevNode;
 
 /// The path of the agent's configuration on a node of a development cluster.
-pub fn agent_config(node: &Value) -> PathBuf {
-    Path::new(str_field(node, "conf")).with_file_name("agent.toml")
+pub fn agent_config(node: &DevNode) -> PathBuf {
+    Path::new(&node.conf).with_file_name("agent.toml")
 }
 
 /// Prepares a new node of the same cluster and database, without starting anything. Returns its
@@ -29,10 +28,7 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
     // The new Kong gets its own prefix and ports, and none of the installed plugins.
     let mut ports = ports::reserve(3).unwrap().into_iter();
     let mut conf = String::new();
-    for line in fs::read_to_string(str_field(template_node, "conf"))
-        .unwrap()
-        .lines()
-    {
+    for line in fs::read_to_string(&template_node.conf).unwrap().lines() {
         let key = line.split('=').next().unwrap().trim();
         conf += &match key {
             "prefix" => format!("prefix = {}\n", home.join("prefix").display()),
@@ -48,7 +44,7 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
 
     let agent_toml = fs::read_to_string(agent_config(template_node))
         .unwrap()
-        .replace(str_field(template_node, "id"), id);
+        .replace(&template_node.id, id);
     let agent_toml = agent_toml.replace("group = \"default\"", &format!("group = {group:?}"));
     let config = home.join("agent.toml");
     // This may fail: while no member runs, the token stays empty and the node cannot join.

@@ -14,11 +14,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use kctl_shared::word_enum;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::clients::Clients;
 use crate::cluster::{kctl_binary, request};
-use crate::kong_nodes::str_field;
+use crate::dev_node::DevNode;
 use crate::{skip, until};
 
 pub const NAME: &str = "my-auth";
@@ -77,7 +77,7 @@ pub fn build(root: &Path, version: &str, mode: Mode) -> PathBuf {
 }
 
 /// Makes the route `/r`, which answers 200 by itself, and guards it with `plugin`.
-pub fn guard_route(node: &Value, plugin: &str) {
+pub fn guard_route(node: &DevNode, plugin: &str) {
     for (path, body) in [
         ("/routes", json!({"name": "r", "paths": ["/r"]})),
         (
@@ -89,7 +89,7 @@ pub fn guard_route(node: &Value, plugin: &str) {
             json!({"name": "request-termination", "config": {"status_code": 200}}),
         ),
     ] {
-        let url = format!("{}{path}", str_field(node, "admin"));
+        let url = format!("{}{path}", node.admin);
         let (status, response) = until("the Admin API", || {
             request(reqwest::Method::POST, &url, Some(body.clone())).ok()
         });
@@ -98,7 +98,7 @@ pub fn guard_route(node: &Value, plugin: &str) {
 }
 
 /// Waits until every worker has learned of the route.
-pub fn wait_until_guarded(nodes: &[Value]) {
+pub fn wait_until_guarded(nodes: &[DevNode]) {
     until("the guarded route", || {
         nodes
             .iter()
@@ -108,24 +108,29 @@ pub fn wait_until_guarded(nodes: &[Value]) {
 }
 
 /// The status codes of a request without the key and of one with it; 0 without an answer.
-pub fn probe_statuses(node: &Value) -> [u16; 2] {
+pub fn probe_statuses(node: &DevNode) -> [u16; 2] {
     ["wrong", "secret"].map(|key| request_with_key(node, key).unwrap_or_default())
 }
 
 /// Starts clients that send a wrong key. Any key makes [`Mode::Panic`] panic.
-pub fn start_clients(nodes: &[Value]) -> Clients {
+pub fn start_clients(nodes: &[DevNode]) -> Clients {
     Clients::start_with(nodes, |url| {
         let proxy = reqwest::Url::parse(url)
             .ok()?
             .origin()
             .ascii_serialization();
-        request_with_key(&json!({"proxy": proxy}), "wrong")
+        request_with_key(
+            &DevNode {
+                proxy,
+                ..DevNode::default()
+            },
+            "wrong",
+        )
     })
 }
 
-fn request_with_key(node: &Value, key: &str) -> Option<u16> {
-    let mut stream =
-        TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).ok()?;
+fn request_with_key(node: &DevNode, key: &str) -> Option<u16> {
+    let mut stream = TcpStream::connect(node.proxy.trim_start_matches("http://")).ok()?;
     let head = format!(
         "GET /r HTTP/1.1\r\n\
          Host: kong\r\n\
@@ -142,7 +147,7 @@ fn request_with_key(node: &Value, key: &str) -> Option<u16> {
 /// Runs `work` while each node gets up to 100 requests a second. Returns the wrong answers of the
 /// nodes that gave some.
 pub fn wrong_statuses_during(
-    nodes: &[Value],
+    nodes: &[DevNode],
     work: impl FnOnce(),
 ) -> BTreeMap<String, Vec<[u16; 2]>> {
     std::thread::scope(|scope| {
@@ -162,14 +167,14 @@ pub fn wrong_statuses_during(
         for (node, client) in nodes.iter().zip(clients) {
             let statuses = client.join().unwrap();
             if !statuses.is_empty() {
-                by_node.insert(str_field(node, "id").to_owned(), statuses);
+                by_node.insert(node.id.clone(), statuses);
             }
         }
         by_node
     })
 }
 
-fn collect_wrong_answers(node: &Value, stop: &Receiver<()>) -> Vec<[u16; 2]> {
+fn collect_wrong_answers(node: &DevNode, stop: &Receiver<()>) -> Vec<[u16; 2]> {
     let mut wrong_statuses = Vec::new();
     while stop.recv_timeout(CLIENT_PAUSE) == Err(RecvTimeoutError::Timeout) {
         let statuses = probe_statuses(node);

@@ -1,9 +1,7 @@
 //! Acts on the Kongs of a development cluster: runs their commands, changes their configuration,
 //! creates a route, and takes a plugin through its whole life cycle.
 //!
-//! A `node` is a JSON object from the cluster's `dev.json`. It has the paths of Kong's executable
-//! (`kong`), `prefix` and `conf`, and the URL of its Admin API (`admin`). Calling `.ok()` on kctl's
-//! output asserts that the command succeeded.
+//! Calling `.ok()` on kctl's output asserts that the command succeeded.
 
 use std::fs;
 use std::path::Path;
@@ -12,20 +10,21 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, proxy_header, request};
+use crate::dev_node::DevNode;
 use crate::process::wait_for_exit;
 use crate::{plugins, until};
 
 /// The string under `key` in a JSON object. Panics if there is none.
-pub fn str_field<'a>(node: &'a Value, key: &str) -> &'a str {
-    node[key].as_str().unwrap()
+pub fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {
+    object[key].as_str().unwrap()
 }
 
 /// Runs a command of Kong, through the command line in `supervisor` if the node has one.
-pub fn run_kong(node: &Value, args: &[&str]) -> String {
-    let supervisor = node["supervisor"].as_str().unwrap_or_default();
-    let mut words = supervisor
+pub fn run_kong(node: &DevNode, args: &[&str]) -> String {
+    let mut words = node
+        .supervisor
         .split_whitespace()
-        .chain([str_field(node, "kong")]);
+        .chain([node.kong.as_str()]);
     let output = Command::new(words.next().unwrap())
         .args(words)
         .args(args)
@@ -36,18 +35,17 @@ pub fn run_kong(node: &Value, args: &[&str]) -> String {
 
 /// Stops a node's Kong and waits for its master to exit. `kong stop` alone returns earlier, as soon
 /// as the pid file is gone.
-pub fn stop_kong(node: &Value) {
-    let master =
-        fs::read_to_string(Path::new(str_field(node, "prefix")).join("pids/nginx.pid")).unwrap();
-    let output = run_kong(node, &["stop", "-p", str_field(node, "prefix")]);
+pub fn stop_kong(node: &DevNode) {
+    let master = fs::read_to_string(Path::new(&node.prefix).join("pids/nginx.pid")).unwrap();
+    let output = run_kong(node, &["stop", "-p", &node.prefix]);
     assert!(output.contains("Kong stopped"), "{output}");
     wait_for_exit(&master.trim().parse().unwrap());
 }
 
 /// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its
 /// Kong.
-pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
-    let conf = str_field(node, "conf");
+pub fn restart_with_settings(node: &DevNode, settings: &[(&str, &str)]) {
+    let conf = &node.conf;
     let mut new_lines = Vec::new();
     for line in fs::read_to_string(conf).unwrap().lines() {
         let line_key = line.split('=').next().unwrap_or_default().trim();
@@ -63,22 +61,20 @@ pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
     fs::write(conf, new_lines.join("\n") + "\n").unwrap();
 
     // Kong can only restart if it was started before.
-    let was_started = Path::new(str_field(node, "prefix"))
-        .join(".kong_env")
-        .exists();
+    let was_started = Path::new(&node.prefix).join(".kong_env").exists();
     let verb = if was_started { "restart" } else { "start" };
-    let output = run_kong(node, &[verb, "-c", conf, "-p", str_field(node, "prefix")]);
+    let output = run_kong(node, &[verb, "-c", conf, "-p", &node.prefix]);
     assert!(output.contains("Kong started"), "{output}");
 }
 
 /// Waits until each proxy's responses carry this version in `x-tried`, the header that the test
 /// plugins set. With `None`, the header must be absent. Control planes of a hybrid setup have no
 /// proxy.
-pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
-    let proxies: Vec<&Value> = nodes
+pub fn wait_until_served(nodes: &[DevNode], version: Option<&str>) {
+    let proxies: Vec<&DevNode> = nodes
         .iter()
         .filter(|node| {
-            !fs::read_to_string(str_field(node, "conf"))
+            !fs::read_to_string(&node.conf)
                 .unwrap()
                 .contains("role = control_plane")
         })
@@ -93,7 +89,7 @@ pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
 }
 
 pub fn create_entity(cluster: &Cluster, path: &str, body: Value) {
-    let url = format!("{}{path}", str_field(&cluster.nodes()[0], "admin"));
+    let url = format!("{}{path}", cluster.nodes()[0].admin);
     let (code, response) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
     assert_eq!(code, 201, "{path}: {response}");
 }

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod container;
 pub mod daemon;
 pub mod database;
+mod dev_node;
 pub mod exit_code;
 pub mod extra_nodes;
 pub mod go;
@@ -37,5 +38,6 @@ pub mod wait;
 pub mod web;
 
 pub use cluster::Cluster;
+pub use dev_node::DevNode;
 pub use skip::skip;
 pub use wait::until;

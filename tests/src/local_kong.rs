@@ -7,14 +7,14 @@ use procfs::process::Process;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, KctlOutput};
-use crate::kong_nodes::str_field;
+use crate::dev_node::DevNode;
 use crate::process::stop;
 
 /// The node of a development cluster whose agent and member have ended.
 #[derive(Debug)]
 pub struct LocalKong {
     pub cluster: Cluster,
-    pub node: Value,
+    pub node: DevNode,
 }
 
 impl LocalKong {
@@ -25,7 +25,7 @@ impl LocalKong {
     /// Stops the agent and the member of a cluster that was started with `--no-restart`.
     pub fn from_cluster(cluster: Cluster) -> Self {
         let node = cluster.node("kong-1");
-        stop(&node["agent_pid"]);
+        stop(&node.agent_pid);
         stop(&cluster.members()[0]["pid"]);
         Self { cluster, node }
     }
@@ -42,10 +42,10 @@ impl LocalKong {
     /// Builds `kctl ARGS --local --conf FILE`. It names the file because other Kongs run here too.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.cluster.command(args);
-        command.args(["--local", "--conf", str_field(&self.node, "conf")]);
+        command.args(["--local", "--conf", &self.node.conf]);
         command
             .env("KCTL_LOCAL_DIR", self.directory())
-            .env("PATH", path_with_kong(&self.node));
+            .env("PATH", path_with_kong(&self.node.kong));
         command
     }
 
@@ -66,11 +66,9 @@ impl LocalKong {
     }
 }
 
-/// This process's `PATH`, after the directory of the node's Kong.
-pub fn path_with_kong(node: &Value) -> String {
-    let bin = Path::new(str_field(node, "kong"))
-        .parent()
-        .unwrap_or(Path::new("/"));
+/// This process's `PATH`, after the directory of the executable `kong`.
+pub fn path_with_kong(kong: &str) -> String {
+    let bin = Path::new(kong).parent().unwrap_or(Path::new("/"));
     format!("{}:{}", bin.display(), std::env::var("PATH").unwrap())
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use serde_json::Value;
+use crate::dev_node::DevNode;
 
 /// Names and contents of files.
 pub type Files = BTreeSet<(String, String)>;
@@ -42,8 +42,8 @@ fn conf_value<'a>(conf: &'a str, key: &str) -> Option<&'a str> {
 impl<'a> NodeInvariants<'a> {
     /// `releases`: the sets of files that are allowed at the load path while the node lists
     /// `plugin`.
-    pub fn new(node: &Value, plugin: &'a str, releases: &'a [Files]) -> Self {
-        let conf = PathBuf::from(node["conf"].as_str().unwrap());
+    pub fn new(node: &DevNode, plugin: &'a str, releases: &'a [Files]) -> Self {
+        let conf = PathBuf::from(&node.conf);
         let unmanaged_lines = unmanaged_lines(&fs::read_to_string(&conf).unwrap());
         Self {
             conf,

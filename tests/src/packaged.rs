@@ -10,12 +10,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cluster::{Cluster, KctlOutput, kctl_binary};
 use crate::daemon::Daemon;
+use crate::dev_node::DevNode;
 use crate::extra_nodes::agent_config;
-use crate::kong_nodes::{restart_with_settings, stop_kong, str_field};
+use crate::kong_nodes::{restart_with_settings, stop_kong};
 use crate::process::stop;
 use crate::skip;
 
@@ -38,7 +39,7 @@ pub enum Master {
 #[derive(Debug)]
 pub struct PackagedNode {
     /// Its entry of `dev.json`, with the new paths.
-    pub node: Value,
+    pub node: DevNode,
     /// The directory that holds all files of the node. It belongs to root.
     pub home: PathBuf,
     /// The agent's configuration file.
@@ -100,9 +101,9 @@ impl PackagedNode {
     /// Converts a node of a cluster with `--no-restart`. Kong runs afterwards, but no agent.
     pub fn convert(cluster: &Cluster, id: &str, master: Master) -> Self {
         let original_node = cluster.node(id);
-        let is_agent_running = original_node["agent_pid"] != 0;
+        let is_agent_running = original_node.agent_pid != 0;
         if is_agent_running {
-            stop(&original_node["agent_pid"]);
+            stop(&original_node.agent_pid);
         }
         stop_kong(&original_node);
 
@@ -126,7 +127,7 @@ impl PackagedNode {
                  --inh-caps +net_bind_service --ambient-caps +net_bind_service env -C /"
             );
             // `run_kong` puts this line before every command of Kong.
-            packaged.node["supervisor"] = line.into();
+            packaged.node.supervisor = line;
         }
 
         let listen = packaged.proxy_listen_with_tls();
@@ -145,7 +146,7 @@ impl PackagedNode {
     /// The value of `proxy_listen`: the node's proxy address, and port 443. All nodes use that
     /// port, so each derives its own loopback address from its unique proxy port.
     fn proxy_listen_with_tls(&self) -> String {
-        let proxy = str_field(&self.node, "proxy").trim_start_matches("http://");
+        let proxy = self.node.proxy.trim_start_matches("http://");
         let (_, port) = proxy.rsplit_once(':').unwrap();
         let [high, low] = port.parse::<u16>().unwrap().to_be_bytes();
         format!("{proxy}, 127.1.{high}.{low}:443 ssl")
@@ -156,7 +157,7 @@ impl PackagedNode {
         let etc = self.home.join("etc");
         fs::create_dir(&etc).unwrap();
         let mut conf = String::new();
-        for line in fs::read_to_string(self.path("conf")).unwrap().lines() {
+        for line in fs::read_to_string(&self.node.conf).unwrap().lines() {
             conf += &match line.split_once(" = ") {
                 Some((
                     key @ ("declarative_config" | "cluster_cert" | "cluster_cert_key"),
@@ -170,7 +171,7 @@ impl PackagedNode {
             };
         }
         write_with_mode(&etc.join("kong.conf"), &conf, 0o640);
-        self.set_path("conf", &etc.join("kong.conf"));
+        self.node.conf = self.replace_path(&self.node.conf, &etc.join("kong.conf"));
     }
 
     /// Writes a certificate and its key, and returns their paths in this order.
@@ -191,7 +192,7 @@ impl PackagedNode {
     /// Replaces Kong's executable with a script that records the user and the variables of each
     /// call.
     fn wrap_executable(&mut self) {
-        let mut real_kong = self.path("kong");
+        let mut real_kong = PathBuf::from(&self.node.kong);
         let is_closed_to_others = |path: &Path| fs::metadata(path).unwrap().mode() & 0o001 == 0;
         // The stand-in may be built in root's home, which Kong's user cannot enter.
         if fs::canonicalize(&real_kong)
@@ -209,23 +210,17 @@ impl PackagedNode {
             real_kong.display()
         );
         write_with_mode(&self.home.join("bin/kong"), &script, 0o755);
-        self.set_path("kong", &self.home.join("bin/kong"));
+        self.node.kong = self.replace_path(&self.node.kong, &self.home.join("bin/kong"));
     }
 
-    /// Changes a path in the node's entry and in the agent's configuration.
-    pub fn set_path(&mut self, key: &str, path: &Path) {
+    /// Replaces a path in the agent's configuration. Returns the new one, for the field of `node`.
+    #[must_use]
+    pub fn replace_path(&self, former: &str, new: &Path) -> String {
         let config = fs::read_to_string(&self.config).unwrap();
-        fs::write(
-            &self.config,
-            config.replace(&self.node[key].to_string(), &json!(path).to_string()),
-        )
-        .unwrap();
-        self.node[key] = json!(path);
-    }
-
-    /// The path under `key` in the node's entry, such as `conf` or `prefix`.
-    pub fn path(&self, key: &str) -> PathBuf {
-        str_field(&self.node, key).into()
+        // With their quotes, so that longer paths stay as they are.
+        let edited = config.replace(&json!(former).to_string(), &json!(new).to_string());
+        fs::write(&self.config, edited).unwrap();
+        new.display().to_string()
     }
 
     /// Gives Kong's files to its user again, as an upgrade of the package does.
@@ -233,7 +228,7 @@ impl PackagedNode {
         for directory in [
             self.home.join("etc"),
             self.home.join("bin"),
-            self.path("prefix"),
+            PathBuf::from(&self.node.prefix),
         ] {
             chown_to_kong(&directory);
         }

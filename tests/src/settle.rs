@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::dev_node::DevNode;
 use crate::kong_nodes::str_field;
 use crate::process::{State, state};
 use crate::wait::{record_observation, until};
@@ -67,12 +68,12 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn wait_for_agent(&self, node: &Value) {
-        until(&format!("{} to have its newest spec", node["id"]), || {
-            if state(&node["agent_pid"]) != State::Running {
+    fn wait_for_agent(&self, node: &DevNode) {
+        until(&format!("{} to have its newest spec", node.id), || {
+            if state(&node.agent_pid) != State::Running {
                 return Some(());
             }
-            let view = self.try_json(&["node", "get", str_field(node, "id")])?;
+            let view = self.try_json(&["node", "get", &node.id])?;
             (view["has_newest_spec"] == true).then_some(())
         });
     }

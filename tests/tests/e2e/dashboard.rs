@@ -67,7 +67,7 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
         for node in cluster.nodes() {
             if cluster.loaded_version(&node, "shown").is_some() {
                 loaded_at
-                    .entry(node["id"].as_str().unwrap().to_owned())
+                    .entry(node.id.clone())
                     .or_insert_with(Instant::now);
             }
         }

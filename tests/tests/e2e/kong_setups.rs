@@ -17,10 +17,9 @@ use std::process::Command;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::{
     install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, stop_kong,
-    str_field, use_on_route, wait_until_served,
+    use_on_route, wait_until_served,
 };
-use kctl_tests::{exit_code, plugins, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, exit_code, plugins, until};
 
 #[test]
 fn a_node_without_an_admin_api_works_with_the_others() {
@@ -37,8 +36,8 @@ fn a_node_without_an_admin_api_works_with_the_others() {
 
 /// Writes the node's declarative file with one route. `plugins` is the YAML of that route's
 /// plugins.
-fn write_declarative_file(node: &Value, plugins: &str) {
-    let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+fn write_declarative_file(node: &DevNode, plugins: &str) {
+    let file = Path::new(&node.conf).with_file_name("kong.yml");
     let routes = format!("  routes:\n  - name: r\n    paths: [/r]\n{plugins}");
     fs::write(
         file,
@@ -55,7 +54,7 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     let nodes = cluster.nodes();
     for node in &nodes {
         write_declarative_file(node, "");
-        let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+        let file = Path::new(&node.conf).with_file_name("kong.yml");
         restart_with_settings(
             node,
             &[
@@ -69,24 +68,15 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     install_upgrade_and_undo(&cluster, "golden", || {
         for node in &nodes {
             write_declarative_file(node, route_plugins);
-            run_kong(
-                node,
-                &[
-                    "reload",
-                    "-p",
-                    str_field(node, "prefix"),
-                    "-c",
-                    str_field(node, "conf"),
-                ],
-            );
+            run_kong(node, &["reload", "-p", &node.prefix, "-c", &node.conf]);
         }
     });
 
     // The files belong to the user. A removal names them, and waits until they drop the plugin.
     let preview = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
     for node in &nodes {
-        let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
-        let line = format!("{}: {}", str_field(node, "id"), file.display());
+        let file = Path::new(&node.conf).with_file_name("kong.yml");
+        let line = format!("{}: {}", node.id, file.display());
         assert!(preview.stdout.contains(&line), "{preview:?}");
     }
 
@@ -114,12 +104,12 @@ fn nodes_without_a_database_keep_their_own_configuration() {
 }
 
 /// Starts Kong with these settings as environment variables, without a kong.conf.
-fn start_from_environment(node: &Value, settings: &str, extra_settings: &[(&str, &str)]) {
+fn start_from_environment(node: &DevNode, settings: &str, extra_settings: &[(&str, &str)]) {
     let variables = settings.lines().filter_map(|line| line.split_once('='));
     let variables =
         variables.map(|(key, value)| (format!("KONG_{}", key.trim().to_uppercase()), value.trim()));
-    let output = Command::new(str_field(node, "kong"))
-        .args(["start", "-p", str_field(node, "prefix")])
+    let output = Command::new(&node.kong)
+        .args(["start", "-p", &node.prefix])
         .envs(variables)
         .envs(extra_settings.iter().copied())
         .output()
@@ -133,7 +123,7 @@ fn settings_from_the_environment_are_kept() {
     let nodes = cluster.nodes();
     let settings: Vec<_> = nodes
         .iter()
-        .map(|node| fs::read_to_string(str_field(node, "conf")).unwrap())
+        .map(|node| fs::read_to_string(&node.conf).unwrap())
         .collect();
     let restart = |extra_settings: &[(&str, &str)]| {
         for (node, settings) in nodes.iter().zip(&settings) {
@@ -143,7 +133,7 @@ fn settings_from_the_environment_are_kept() {
     };
 
     for node in &nodes {
-        fs::write(str_field(node, "conf"), "# see the environment\n").unwrap();
+        fs::write(&node.conf, "# see the environment\n").unwrap();
     }
     restart(&[]);
     install_upgrade_and_undo(&cluster, "golden", || use_on_route(&cluster, "golden"));
@@ -163,7 +153,7 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     let list_migrations =
-        |node: &Value| run_kong(node, &["migrations", "list", "-c", str_field(node, "conf")]);
+        |node: &DevNode| run_kong(node, &["migrations", "list", "-c", &node.conf]);
 
     // The flag beside a migration's name says whether it has a second part: a `teardown`, which
     // `kong migrations finish` runs.
@@ -214,7 +204,7 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
 fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let file = |node: &Value| Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+    let file = |node: &DevNode| Path::new(&node.conf).with_file_name("kong.yml");
     for node in &nodes {
         write_declarative_file(node, "    plugins:\n    - name: key-auth\n");
         restart_with_settings(

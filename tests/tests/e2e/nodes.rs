@@ -16,11 +16,11 @@ use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, kill, signal};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::{Value, json};
 
-fn id(node: &Value) -> String {
-    node["id"].as_str().unwrap().to_owned()
+fn id(node: &DevNode) -> String {
+    node.id.clone()
 }
 
 /// The node as `kctl node list` shows it; `Null` if it is not known.
@@ -52,7 +52,7 @@ fn weekday_in_three_days() -> &'static str {
 
 /// Starts an install on all nodes, and returns the id of its operation.
 fn start_install(cluster: &Cluster, sources: &Path) -> String {
-    let output = cluster.install_with(&sources, &["--detach"]);
+    let output = cluster.install_with(sources, &["--detach"]);
     assert_eq!(output.code, 0, "{output:?}");
     output.stdout.trim().to_owned()
 }
@@ -148,7 +148,7 @@ fn assert_removal_needs_all_expected_nodes(cluster: &Cluster) {
 ///
 /// Each call appends `out|in NODE LISTED` to `lb.log`; `LISTED` is 1 if kong.conf lists the plugin
 /// at that moment. Draining fails while a file `lb.full` exists.
-fn add_load_balancer_hooks(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
+fn add_load_balancer_hooks(cluster: &Cluster, node: &DevNode) -> std::path::PathBuf {
     let config = agent_config(node);
     let dir = config.parent().unwrap().to_owned();
     let script = dir.join("lb");
@@ -158,7 +158,7 @@ fn add_load_balancer_hooks(cluster: &Cluster, node: &Value) -> std::path::PathBu
         "#!/bin/sh\n[ $1 = out ] && [ -e {full} ] && echo no room elsewhere && exit 1\n\
          echo \"$1 $KCTL_NODE $(grep -c '^plugins.*golden' {conf})\" >> {log}\n",
         full = full.display(),
-        conf = node["conf"].as_str().unwrap(),
+        conf = node.conf,
         log = log.display(),
     );
     fs::write(&script, text).unwrap();
@@ -170,11 +170,11 @@ fn add_load_balancer_hooks(cluster: &Cluster, node: &Value) -> std::path::PathBu
     fs::write(&config, fs::read_to_string(&config).unwrap() + &hooks).unwrap();
 
     // The agent's supervisor restarts it with the new configuration.
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     let name = id(node);
-    let old_pid = node["agent_pid"].clone();
+    let old_pid = node.agent_pid.clone();
     until("the agent to be started again", || {
-        (cluster.node(&name)["agent_pid"] != old_pid).then_some(())
+        (cluster.node(&name).agent_pid != old_pid).then_some(())
     });
     dir
 }
@@ -305,7 +305,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     )
     .unwrap();
     fs::rename(state_dir, format!("{state_dir}.lost")).unwrap();
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     until("the node to be rejected", || {
         has_condition(&node_status(&cluster, &name), "NODE_ID_IN_USE").then_some(())
     });
@@ -330,7 +330,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
 /// A removal waits for an unreachable node until a person attests that it is gone.
 fn assert_removal_waits_for_attestation(cluster: &Cluster) {
     let lost_node = cluster.nodes()[2].clone();
-    freeze(&lost_node["agent_pid"]);
+    freeze(&lost_node.agent_pid);
     let output = cluster.kctl(&[
         "plugin",
         "remove",
@@ -361,7 +361,7 @@ fn assert_removal_waits_for_attestation(cluster: &Cluster) {
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     assert_eq!(operation["partial"], false, "{operation:#}");
 
-    signal(&lost_node["agent_pid"], "CONT");
+    signal(&lost_node.agent_pid, "CONT");
     until("the node to be rejected", || {
         has_condition(
             &node_status(cluster, &id(&lost_node)),
@@ -395,7 +395,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     );
 
     // Configure the plugin despite the warning. Status, dashboard and doctor name the same fix.
-    let admin = first["admin"].as_str().unwrap();
+    let admin = &first.admin;
     let (status, _) = request(
         reqwest::Method::POST,
         &format!("{admin}/plugins"),

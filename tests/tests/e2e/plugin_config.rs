@@ -44,7 +44,7 @@ fn start_cluster() -> Cluster {
 }
 
 fn admin_url(cluster: &Cluster) -> String {
-    cluster.nodes()[0]["admin"].as_str().unwrap().to_owned()
+    cluster.nodes()[0].admin.clone()
 }
 
 /// The entities of `golden` in Kong, sorted by id.
@@ -208,7 +208,7 @@ fn an_apply_continues_after_the_agent_that_writes_was_killed() {
         .collect();
     let deck_file = write_deck_file(&cluster, "all.json", &route_configs);
     run_on_file(&cluster, "apply", &deck_file, &["-y", "--detach"]).ok();
-    kill(&cluster.nodes()[0]["agent_pid"]);
+    kill(&cluster.nodes()[0].agent_pid);
     until("Kong to have all configurations", || {
         let history = cluster.json(&["config", "history"]);
         history["revisions"][0]["applied"]

@@ -38,7 +38,7 @@ fn count_nodes_with(cluster: &Cluster, plugin: &str) -> usize {
 /// Makes [`plugins::broken_on_poisoned_node`] fail on this node, until the returned file is
 /// deleted.
 fn poison(cluster: &Cluster, node: &str) -> PathBuf {
-    let path = Path::new(cluster.node(node)["prefix"].as_str().unwrap()).join("poison");
+    let path = Path::new(&cluster.node(node).prefix).join("poison");
     std::fs::write(&path, "").unwrap();
     path
 }
@@ -165,8 +165,8 @@ fn assert_failure_pauses_until_retry(cluster: &Cluster, poison_file: &Path) {
 
     // The retry reloaded only the failed node again.
     for (node, reloads_before) in cluster.nodes().iter().zip(&before) {
-        if node["id"] != "kong-5" {
-            assert_eq!(cluster.sighup_count(node), reloads_before + 1, "{node}");
+        if node.id != "kong-5" {
+            assert_eq!(cluster.sighup_count(node), reloads_before + 1, "{node:?}");
         }
     }
 
@@ -291,7 +291,7 @@ fn abort_during_a_bake(cluster: &Cluster) {
 
 /// The other nodes get the release, the result is partial, and the node follows when it is back.
 fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
-    let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
+    let agent_pid = cluster.node("kong-2").agent_pid.clone();
     freeze(&agent_pid);
     let id = start_install(
         cluster,
@@ -329,7 +329,7 @@ fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
 
 /// The excused node completes the removal when it is back.
 fn excuse_a_node_from_a_removal(cluster: &Cluster) {
-    let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
+    let agent_pid = cluster.node("kong-2").agent_pid.clone();
     freeze(&agent_pid);
     let args = [
         "plugin",
@@ -358,10 +358,7 @@ fn excuse_a_node_from_a_removal(cluster: &Cluster) {
     };
     assert!(!is_entity_reported());
 
-    let plugins = format!(
-        "{}/plugins",
-        cluster.node("kong-2")["admin"].as_str().unwrap()
-    );
+    let plugins = format!("{}/plugins", cluster.node("kong-2").admin);
     let (code, entity) = request(Method::POST, &plugins, Some(json!({"name": "calm"}))).unwrap();
     assert_eq!(code, 201, "{entity}");
     until("the entity to be reported", || {

@@ -14,9 +14,9 @@ mod small_route;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, get};
-use kctl_tests::kong_nodes::{str_field, use_on_route_to, wait_until_served};
+use kctl_tests::kong_nodes::{use_on_route_to, wait_until_served};
 use kctl_tests::rocks::WebServer;
-use kctl_tests::{plugins, until};
+use kctl_tests::{DevNode, plugins, until};
 use serde_json::Value;
 
 const PLUGIN: &str = "moody";
@@ -79,15 +79,15 @@ impl LiveRoute {
 }
 
 /// Starts clients, and waits for enough requests to give kctl a baseline.
-fn start_clients(nodes: &[Value]) -> Clients {
+fn start_clients(nodes: &[DevNode]) -> Clients {
     let clients = Clients::start(nodes);
     clients.wait_for_more_requests(100);
     clients
 }
 
-fn until_all_answer(nodes: &[Value], status: u16) {
-    let has_status = |node: &Value| {
-        get(&format!("{}/r", str_field(node, "proxy"))).is_ok_and(|(actual, _)| actual == status)
+fn until_all_answer(nodes: &[DevNode], status: u16) {
+    let has_status = |node: &DevNode| {
+        get(&format!("{}/r", node.proxy)).is_ok_and(|(actual, _)| actual == status)
     };
     until(&format!("every node to answer with {status}"), || {
         nodes.iter().all(has_status).then_some(())

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::time::Instant;
 
 use kctl_tests::cluster::{Cluster, get, request};
-use kctl_tests::plugins;
 use kctl_tests::resources::status_kib;
+use kctl_tests::{DevNode, plugins};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
 
     let cluster = harness::start_cluster(1, 1, real_kong);
     let node = cluster.nodes().remove(0);
-    let admin = node["admin"].as_str().unwrap().to_owned();
+    let admin = node.admin.clone();
     cluster
         .install(&plugins::working(cluster.temp(), NAME, "1.0.0"))
         .ok();
@@ -74,8 +74,8 @@ struct Measurement {
 }
 
 /// Applies `count` configurations, then compares them with Kong's `rounds` times.
-fn measure(cluster: &Cluster, node: &Value, count: usize, rounds: usize) -> Measurement {
-    let admin = node["admin"].as_str().unwrap();
+fn measure(cluster: &Cluster, node: &DevNode, count: usize, rounds: usize) -> Measurement {
+    let admin = &node.admin;
     let file = cluster.temp().join("kong.json");
     std::fs::write(&file, build_deck_file(count).to_string()).unwrap();
     let file = file.to_str().unwrap();
@@ -97,7 +97,7 @@ fn measure(cluster: &Cluster, node: &Value, count: usize, rounds: usize) -> Meas
     Measurement {
         diff_ms: median(&diff_times),
         read_ms: median(&read_times),
-        agent_peak_mib: status_kib(&node["agent_pid"].to_string(), "VmHWM") as f64 / 1024.0,
+        agent_peak_mib: status_kib(&node.agent_pid.to_string(), "VmHWM") as f64 / 1024.0,
     }
 }
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::resources::status_kib;
 use kctl_tests::web::block_on;
-use kctl_tests::{plugins, until};
+use kctl_tests::{DevNode, plugins, until};
 use serde_json::{Value, json};
 
 use super::configs::{FEW, MANY, NAME, build_deck_file};
@@ -61,7 +61,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
 fn measure(real_kong: Option<RealKong<'_>>, routes: usize, rounds: usize) -> Measurement {
     let cluster = harness::start_cluster(1, 1, real_kong);
     let node = cluster.nodes().remove(0);
-    let kong_file = Path::new(str_field(&node, "conf")).with_file_name("kong.yml");
+    let kong_file = Path::new(&node.conf).with_file_name("kong.yml");
     switch_to_file(&cluster, &node, &kong_file, routes);
 
     let time = |args: &[&str]| time_after_rest(|| drop(cluster.kctl(args).ok()));
@@ -118,11 +118,7 @@ fn measure(real_kong: Option<RealKong<'_>>, routes: usize, rounds: usize) -> Mea
     ));
 
     let peak_mib = |pid: &Value| status_kib(&pid.to_string(), "VmHWM") as f64 / 1024.0;
-    costs.push((
-        "Peak memory of the agent",
-        peak_mib(&node["agent_pid"]),
-        "MiB",
-    ));
+    costs.push(("Peak memory of the agent", peak_mib(&node.agent_pid), "MiB"));
     costs.push((
         "Peak memory of the member",
         peak_mib(&cluster.members()[0]["pid"]),
@@ -135,7 +131,7 @@ fn measure(real_kong: Option<RealKong<'_>>, routes: usize, rounds: usize) -> Mea
     }
 }
 
-fn switch_to_file(cluster: &Cluster, node: &Value, file: &Path, routes: usize) {
+fn switch_to_file(cluster: &Cluster, node: &DevNode, file: &Path, routes: usize) {
     let mut text =
         "_format_version: '3.0'\nservices:\n- name: s\n  url: http://127.0.0.1:9\n  routes:\n"
             .to_owned();
@@ -158,8 +154,8 @@ fn switch_to_file(cluster: &Cluster, node: &Value, file: &Path, routes: usize) {
     });
 }
 
-fn post_config(node: &Value, text: &str) {
-    let url = format!("{}/config", str_field(node, "admin"));
+fn post_config(node: &DevNode, text: &str) {
+    let url = format!("{}/config", node.admin);
     block_on(async {
         let client = kctl_net::http::direct_client()
             .timeout(LOAD_TIMEOUT)

@@ -40,7 +40,7 @@ impl ResidentMemory {
 /// Starts a cluster, changes plugins and reads the memory of its processes.
 pub fn run(report: &mut Report) {
     let cluster = Cluster::start(1, 1);
-    let agent_pid = cluster.nodes()[0]["agent_pid"].clone();
+    let agent_pid = cluster.nodes()[0].agent_pid.clone();
     let member_pid = cluster.members()[0]["pid"].clone();
 
     cluster

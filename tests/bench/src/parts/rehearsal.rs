@@ -7,8 +7,8 @@ mod trial;
 use std::path::PathBuf;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::plugins;
 use kctl_tests::process::signal;
+use kctl_tests::{DevNode, plugins};
 use serde_json::Value;
 
 use super::rollout::by_hand::reload_by_signal;
@@ -129,12 +129,12 @@ impl Upgrades<'_> {
         )
     }
 
-    fn time_reload(&self, node: &Value) -> f64 {
+    fn time_reload(&self, node: &DevNode) -> f64 {
         time_after_rest(|| {
             // The agent would examine the new workers, and slow them down.
-            signal(&node["agent_pid"], "STOP");
+            signal(&node.agent_pid, "STOP");
             reload_by_signal(self.cluster, node, NAME, &self.version());
-            signal(&node["agent_pid"], "CONT");
+            signal(&node.agent_pid, "CONT");
         })
     }
 

@@ -11,7 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{str_field, use_on_route};
+use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::plugins;
 use kctl_tests::resources::{anonymous_kib, cpu_time};
 
@@ -116,10 +116,10 @@ struct LoggedTraffic<F> {
 impl<F: Fn(usize) -> String> LoggedTraffic<F> {
     fn open(cluster: &Cluster, build_batch: F) -> Self {
         let node = &cluster.nodes()[0];
-        let agent_pid = u32::try_from(node["agent_pid"].as_u64().unwrap()).unwrap();
+        let agent_pid = u32::try_from(node.agent_pid.as_u64().unwrap()).unwrap();
         let log = OpenOptions::new()
             .append(true)
-            .open(Path::new(str_field(node, "prefix")).join("logs/access.log"))
+            .open(Path::new(&node.prefix).join("logs/access.log"))
             .unwrap();
         Self {
             log,

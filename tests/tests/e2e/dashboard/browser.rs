@@ -280,7 +280,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         .unwrap();
     let url = format!(
         "{}/plugins/{}",
-        str_field(&node, "admin"),
+        node.admin,
         str_field(&managed_entity, "id")
     );
     assert_eq!(
@@ -309,7 +309,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.open_path("/nodes/kong-1");
     browser.wait_for_text(
         "#setting",
-        &format!("plugins = bundled,moody From {}", str_field(&node, "conf")),
+        &format!("plugins = bundled,moody From {}", node.conf),
     );
     browser.wait_for_text(".log td", "install moody 1.0.0 Succeeded");
     let events = browser.text(".log");

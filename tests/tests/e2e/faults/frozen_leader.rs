@@ -45,7 +45,7 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
     let node_id = second_wave(&plan, step)["nodes"][0]["node"]
         .as_str()
         .unwrap();
-    let agent_pid = cluster.node(node_id)["agent_pid"].clone();
+    let agent_pid = cluster.node(node_id).agent_pid.clone();
     freeze(&agent_pid);
     cluster.promote(&id);
     until("the second wave", || {
@@ -92,7 +92,7 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
             cluster.sighup_count(node),
             reloads_before + 1,
             "{} was reloaded twice or not at all",
-            node["id"]
+            node.id
         );
     }
     cluster.settle();

@@ -166,14 +166,14 @@ fn kill_agents_during(cluster: &Cluster, rng: &mut SeededRng, operation_id: &str
         if has_ended {
             break;
         }
-        kill(&victim["agent_pid"]);
+        kill(&victim.agent_pid);
         kill_count += 1;
 
-        let killed_pid = victim["agent_pid"].as_u64().unwrap();
-        let node_id = victim["id"].as_str().unwrap();
+        let killed_pid = victim.agent_pid.as_u64().unwrap();
+        let node_id = &victim.id;
         kctl_tests::until("the agent to be started again", || {
             // An agent that does not run has the pid 0.
-            let pid = cluster.node(node_id)["agent_pid"].as_u64()?;
+            let pid = cluster.node(node_id).agent_pid.as_u64()?;
             (pid > 0 && pid != killed_pid).then_some(())
         });
     }

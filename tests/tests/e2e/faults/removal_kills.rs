@@ -10,12 +10,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kctl_tests::Cluster;
 use kctl_tests::cluster::request;
 use kctl_tests::node_invariants::{Files, NodeInvariants};
-use kctl_tests::plugins;
 use kctl_tests::process::kill;
 use kctl_tests::random::{SeededRng, env_number};
+use kctl_tests::{Cluster, DevNode, plugins};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -28,7 +27,7 @@ const MAX_KILL_DELAY_MS: u64 = 900;
 const ONE_NODE_AT_A_TIME: [&str; 4] = ["--waves", "1,25%,50%,75%,100%", "--max-parallel", "1"];
 
 /// The number of the plugin's entities, if the node's Admin API answers.
-fn count_entities(cluster: &Cluster, node: &Value) -> Option<usize> {
+fn count_entities(cluster: &Cluster, node: &DevNode) -> Option<usize> {
     Some(cluster.entities(node, NAME)?.len())
 }
 
@@ -36,7 +35,7 @@ fn count_entities(cluster: &Cluster, node: &Value) -> Option<usize> {
 /// node may drop the plugin while an entity of it exists.
 fn check_removal_order(
     cluster: &Cluster,
-    nodes: &[Value],
+    nodes: &[DevNode],
     invariants: &[NodeInvariants],
 ) -> Result<(), String> {
     invariants.iter().try_for_each(|node| {
@@ -60,7 +59,7 @@ fn check_removal_order(
     {
         return Err(format!(
             "{} has no files of the plugin while {} lists or runs it",
-            purged_node["id"], other["id"]
+            purged_node.id, other.id
         ));
     }
 
@@ -73,7 +72,7 @@ fn check_removal_order(
     {
         return Err(format!(
             "{} dropped the plugin while it has {entity_count} entities",
-            disabled_node["id"]
+            disabled_node.id
         ));
     }
     Ok(())
@@ -104,7 +103,7 @@ fn kill_random_processes(cluster: &Cluster, rng: &mut SeededRng) -> u64 {
 
 /// Configures the plugin once globally, and on two services.
 fn create_entities(cluster: &Cluster) {
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     let post = |path: &str, body| {
         request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
     };
@@ -128,7 +127,7 @@ fn create_entities(cluster: &Cluster) {
 }
 
 /// Checks that the node has no files or entities of the plugin, and neither lists nor runs it.
-fn assert_plugin_is_gone(cluster: &Cluster, node: &Value, context: &str) {
+fn assert_plugin_is_gone(cluster: &Cluster, node: &DevNode, context: &str) {
     assert!(cluster.plugin_files(node, NAME).is_empty(), "{context}");
     assert!(!cluster.plugins_directive(node).contains(NAME), "{context}");
     assert_eq!(cluster.loaded_version(node, NAME), None, "{context}");

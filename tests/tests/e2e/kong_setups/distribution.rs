@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use kctl_tests::cluster::{Cluster, kctl_binary, request};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::output::wait_for_status;
-use kctl_tests::{plugins, skip, until};
-use serde_json::{Value, json};
+use kctl_tests::{DevNode, plugins, skip, until};
+use serde_json::json;
 
 const VERSION: &str = "3.9.1.2";
 /// A plugin that only Kong Enterprise bundles.
@@ -35,17 +35,17 @@ fn assert_needs_no_attention(cluster: &Cluster) {
 
     wait_for_status(cluster, "Nothing needs attention");
     for node in cluster.nodes() {
-        let details = cluster.json(&["node", "get", str_field(&node, "id")]);
+        let details = cluster.json(&["node", "get", &node.id]);
         assert_eq!(str_field(&details, "kong_version"), VERSION, "{details}");
         assert_eq!(details["found"], json!([]), "{details}");
 
         let kong_flags = [
             "--conf",
-            str_field(&node, "conf"),
+            &node.conf,
             "--prefix",
-            str_field(&node, "prefix"),
+            &node.prefix,
             "--kong",
-            str_field(&node, "kong"),
+            &node.kong,
         ];
         let doctor = cluster
             .kctl(&[&["doctor", "--local"][..], &kong_flags].concat())
@@ -60,7 +60,7 @@ fn a_paid_plugin_in_the_database_needs_no_attention() {
         return;
     };
     let nodes = cluster.nodes();
-    let url = format!("{}/plugins", str_field(&nodes[0], "admin"));
+    let url = format!("{}/plugins", nodes[0].admin);
     assert_eq!(
         request(
             reqwest::Method::POST,
@@ -102,7 +102,7 @@ fn a_paid_plugin_in_the_declarative_file_needs_no_attention() {
 }
 
 /// Gives the node's Kong a directory with these modules on its own search path.
-fn add_modules_to_kong(cluster: &Cluster, node: &Value, modules: &[&str]) {
+fn add_modules_to_kong(cluster: &Cluster, node: &DevNode, modules: &[&str]) {
     let root = cluster.temp().join("shipped");
     for file in modules.iter().map(|module| root.join(module)) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -124,7 +124,7 @@ fn add_modules_to_kong(cluster: &Cluster, node: &Value, modules: &[&str]) {
     )
     .unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::rename(script, str_field(node, "kong")).unwrap();
+    fs::rename(script, &node.kong).unwrap();
 }
 
 #[test]

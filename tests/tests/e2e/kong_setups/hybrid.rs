@@ -11,19 +11,18 @@ use kctl_tests::cluster::{Cluster, get};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node_in;
 use kctl_tests::kong_nodes::{
-    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, str_field,
-    use_on_route, wait_until_served,
+    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, use_on_route,
+    wait_until_served,
 };
 use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::kill;
 use kctl_tests::relay::Relay;
-use kctl_tests::{exit_code, go, plugins, until};
-use serde_json::{Value, json};
+use kctl_tests::{DevNode, exit_code, go, plugins, until};
 
 /// Where the control plane listens for data planes. It serves no clients, so it can reuse the
 /// node's proxy address.
-fn cluster_address(control: &Value) -> &str {
-    str_field(control, "proxy").strip_prefix("http://").unwrap()
+fn cluster_address(control: &DevNode) -> &str {
+    control.proxy.strip_prefix("http://").unwrap()
 }
 
 /// Paths of the certificate and the key that all nodes of a hybrid cluster share.
@@ -32,7 +31,7 @@ pub struct CertificateFiles {
     key: String,
 }
 
-fn generate_certificate(cluster: &Cluster, node: &Value) -> CertificateFiles {
+fn generate_certificate(cluster: &Cluster, node: &DevNode) -> CertificateFiles {
     let certificate = CertificateFiles {
         cert: cluster.temp().join("cluster.crt").display().to_string(),
         key: cluster.temp().join("cluster.key").display().to_string(),
@@ -49,7 +48,7 @@ fn generate_certificate(cluster: &Cluster, node: &Value) -> CertificateFiles {
 }
 
 /// Restarts the node's Kong as a control plane. Returns the certificate for its data planes.
-pub fn make_control_plane(cluster: &Cluster, node: &Value) -> CertificateFiles {
+pub fn make_control_plane(cluster: &Cluster, node: &DevNode) -> CertificateFiles {
     let certificate = generate_certificate(cluster, node);
     let lines = [
         ("role", "control_plane"),
@@ -72,8 +71,8 @@ fn certificate_settings(files: &CertificateFiles) -> [(&str, &str); 2] {
 /// Restarts the node's Kong as a data plane of `control`. Only the field `proxy` of `control` is
 /// read, so a test can pass any address in that form.
 pub fn make_data_plane(
-    node: &Value,
-    control: &Value,
+    node: &DevNode,
+    control: &DevNode,
     certificate: &CertificateFiles,
     extra_settings: &[(&str, &str)],
 ) {
@@ -93,8 +92,8 @@ pub fn make_data_plane(
     );
 }
 
-pub fn wait_for_data_planes(control: &Value, count: usize) {
-    let url = format!("{}/clustering/data-planes", str_field(control, "admin"));
+pub fn wait_for_data_planes(control: &DevNode, count: usize) {
+    let url = format!("{}/clustering/data-planes", control.admin);
     until("the control plane to know its data planes", || {
         let (_, planes) = get(&url).ok()?;
         (planes["data"].as_array()?.len() == count).then_some(())
@@ -137,7 +136,7 @@ fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
         Vec::from_iter(
             nodes
                 .iter()
-                .map(|node| go::processes(str_field(node, "lua_dir"), go::NAME).len()),
+                .map(|node| go::processes(&node.lua_dir, go::NAME).len()),
         )
     };
 
@@ -168,11 +167,7 @@ fn data_planes_run_a_configuration_when_kctl_says_that_it_is_applied() {
     use_on_route(&cluster, "golden");
     wait_until_served(&nodes[1..], Some("1.0.0"));
     let config_hash = || {
-        let (_, planes) = get(&format!(
-            "{}/clustering/data-planes",
-            str_field(&nodes[0], "admin")
-        ))
-        .unwrap();
+        let (_, planes) = get(&format!("{}/clustering/data-planes", nodes[0].admin)).unwrap();
         planes["data"][0]["config_hash"].clone()
     };
     let before = config_hash();
@@ -200,7 +195,7 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
         let output = cluster.kctl(&[change, &["--yes", "--timeout", "15s"]].concat());
         let names_data_plane = output
             .stderr
-            .contains(&format!("data plane {}", str_field(&nodes[1], "id")));
+            .contains(&format!("data plane {}", nodes[1].id));
         assert_eq!(output.code, exit_code::IN_PROGRESS, "{output:?}");
         assert!(names_data_plane, "{output:?}");
         wait_until_served(&nodes[1..], Some("1.0.0"));
@@ -302,8 +297,10 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     change("remove", &["--configs-gone"]).fails_with("leave --configs-gone out");
 
     // On a data plane alone, kctl cannot check. So every form of removal asks for the flag.
-    let absent_control_plane =
-        json!({ "proxy": format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]) });
+    let absent_control_plane = DevNode {
+        proxy: format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]),
+        ..DevNode::default()
+    };
     make_data_plane(
         &node,
         &absent_control_plane,
@@ -339,9 +336,9 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
 fn start_edge_node(
     cluster: &Cluster,
     id: &str,
-    control: &Value,
+    control: &DevNode,
     certificate: &CertificateFiles,
-) -> (Value, Daemon) {
+) -> (DevNode, Daemon) {
     let (home, config) = new_node_in(cluster, id, "edge");
     let conf = home.join("kong.conf");
     let conf_text = fs::read_to_string(&conf).unwrap();
@@ -349,13 +346,14 @@ fn start_edge_node(
         .lines()
         .find_map(|line| line.strip_prefix("proxy_listen = "))
         .unwrap();
-    let node = json!({
-        "id": id,
-        "kong": control["kong"],
-        "conf": conf,
-        "prefix": home.join("prefix"),
-        "proxy": format!("http://{proxy}"),
-    });
+    let node = DevNode {
+        id: id.into(),
+        kong: control.kong.clone(),
+        conf: conf.display().to_string(),
+        prefix: home.join("prefix").display().to_string(),
+        proxy: format!("http://{proxy}"),
+        ..DevNode::default()
+    };
     make_data_plane(&node, control, certificate, &[]);
     (node, Daemon::agent(&config))
 }
@@ -368,7 +366,10 @@ fn start_with_relay(data_plane_settings: &[(&str, &str)]) -> (Cluster, Relay) {
     let relay = Relay::start(cluster_address(&nodes[0])).unwrap();
     make_data_plane(
         &nodes[1],
-        &json!({ "proxy": format!("http://{}", relay.address) }),
+        &DevNode {
+            proxy: format!("http://{}", relay.address),
+            ..DevNode::default()
+        },
         &certificate,
         data_plane_settings,
     );
@@ -397,10 +398,8 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     // A restarted agent still waits for a revision that a disconnected data plane lacks.
     relay.disconnect();
     assert_eq!(set("key-auth", "3s").code, exit_code::IN_PROGRESS);
-    kill(&control["agent_pid"]);
-    let _agent = Daemon::agent(
-        &std::path::Path::new(str_field(&control, "conf")).with_file_name("agent.toml"),
-    );
+    kill(&control.agent_pid);
+    let _agent = Daemon::agent(&std::path::Path::new(&control.conf).with_file_name("agent.toml"));
 
     // Data planes never get a disabled plugin. So if this change waits, the new agent must still
     // be waiting for the revision with key-auth.

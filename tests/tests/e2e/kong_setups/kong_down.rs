@@ -7,10 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::stop_kong;
-use kctl_tests::kong_nodes::{run_kong, str_field};
-use kctl_tests::{plugins, until};
-use serde_json::Value;
+use kctl_tests::kong_nodes::{run_kong, stop_kong};
+use kctl_tests::{DevNode, plugins, until};
 
 /// A release that no longer loads on a node after [`upgrade_kong`]. It finds the node's name in
 /// its Lua path, and looks for that node's marker file.
@@ -37,26 +35,20 @@ fn install(cluster: &Cluster, path: &Path) {
     assert!(!output.stderr.contains("KONG_PLUGINS"), "{output:?}");
 }
 
-fn start_kong(node: &Value) -> String {
-    run_kong(node, &["start", "-c", str_field(node, "conf")])
+fn start_kong(node: &DevNode) -> String {
+    run_kong(node, &["start", "-c", &node.conf])
 }
 
-fn stop_and_wait(cluster: &Cluster, node: &Value) {
+fn stop_and_wait(cluster: &Cluster, node: &DevNode) {
     stop_kong(node);
-    let state = || cluster.json(&["node", "get", str_field(node, "id")])["kong_state"].clone();
+    let state = || cluster.json(&["node", "get", &node.id])["kong_state"].clone();
     until("Kong to be down", || (state() == "down").then_some(()));
 }
 
 /// Simulates an upgrade after which Kong does not start with the outdated releases.
-fn upgrade_kong(cluster: &Cluster, node: &Value) {
+fn upgrade_kong(cluster: &Cluster, node: &DevNode) {
     stop_and_wait(cluster, node);
-    fs::write(
-        cluster
-            .temp()
-            .join(format!("upgraded-{}", str_field(node, "id"))),
-        "",
-    )
-    .unwrap();
+    fs::write(cluster.temp().join(format!("upgraded-{}", node.id)), "").unwrap();
     let kong_output = start_kong(node);
     assert!(
         kong_output.contains("made for an older Kong"),
@@ -65,11 +57,11 @@ fn upgrade_kong(cluster: &Cluster, node: &Value) {
 }
 
 /// Starts Kong, and waits until the agent has verified this version of `alpha`.
-fn assert_starts_with_version(cluster: &Cluster, node: &Value, version: &str) {
+fn assert_starts_with_version(cluster: &Cluster, node: &DevNode, version: &str) {
     let kong_output = start_kong(node);
     assert!(kong_output.contains("Kong started"), "{kong_output}");
     until("the proof", || {
-        let plugin = cluster.json(&["node", "get", str_field(node, "id")])["plugins"][0].clone();
+        let plugin = cluster.json(&["node", "get", &node.id])["plugins"][0].clone();
         (plugin["stage"] == "Enabled" && plugin["version"] == version).then_some(())
     });
     assert_eq!(

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, kctl_binary};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::{exit_code, plugins, skip, until};
+use kctl_tests::{DevNode, exit_code, plugins, skip, until};
 use serde_json::{Value, json};
 
 /// Lua code that works on Kong 3.4, but not on 3.9, where the module has moved.
@@ -34,16 +34,11 @@ fn write(path: &Path, text: &str) {
 /// Lists a plugin in the node's kong.conf, as a person would. Returns the path of its handler.
 fn install_by_hand(
     cluster: &Cluster,
-    node: &Value,
+    node: &DevNode,
     code: &str,
     extra_settings: &[(&str, &str)],
 ) -> PathBuf {
-    let root = plugins::with_code(
-        &cluster.temp().join(str_field(node, "id")),
-        "by-hand",
-        "1.0.0",
-        code,
-    );
+    let root = plugins::with_code(&cluster.temp().join(&node.id), "by-hand", "1.0.0", code);
     let path = format!("{}/?.lua;;", root.display());
     restart_with_settings(
         node,
@@ -80,7 +75,7 @@ fn replace_kong_executable(cluster: &Cluster, version: &str) {
         &format!("#!/bin/sh\nexec {} \"$@\"\n", kong.display()),
     );
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::rename(script, str_field(&cluster.nodes()[0], "kong")).unwrap();
+    fs::rename(script, &cluster.nodes()[0].kong).unwrap();
 }
 
 /// The ids of the nodes that report the condition `code`.

@@ -8,7 +8,7 @@
 use std::fs;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong};
 use kctl_tests::plugins::with_migrations;
 use kctl_tests::until;
 
@@ -21,7 +21,7 @@ const MIGRATIONS: [(&str, bool); 3] = [
 
 fn kong_migrations(cluster: &Cluster, verb: &str) -> String {
     let node = cluster.node("kong-1");
-    run_kong(&node, &["migrations", verb, "-c", str_field(&node, "conf")])
+    run_kong(&node, &["migrations", verb, "-c", &node.conf])
 }
 
 #[test]
@@ -116,9 +116,9 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
             "--fix",
             "--migrations",
             "--conf",
-            str_field(&node, "conf"),
+            &node.conf,
         ];
-        cluster.kctl(&[&doctor[..], &["--kong", str_field(&node, "kong")]].concat());
+        cluster.kctl(&[&doctor[..], &["--kong", &node.kong]].concat());
         assert_eq!(kong_migrations(&cluster, "list"), before);
         kong_migrations(&cluster, verb);
     }

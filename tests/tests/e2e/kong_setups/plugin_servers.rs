@@ -15,15 +15,14 @@ use std::time::Duration;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::go::{EXPECTED_STATUSES, guard_route, probe_statuses, wait_until_guarded};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::{plugins, skip, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, plugins, skip, until};
 
 struct NodeWithServer {
     cluster: Cluster,
-    node: Value,
+    node: DevNode,
     /// Has the socket, the start script, and a file with the pid of every server that was started.
     server_dir: PathBuf,
     /// Reloads before the server was set up.
@@ -161,8 +160,8 @@ impl NodeWithServer {
     }
 
     fn doctor(&self) -> KctlOutput {
-        let conf = str_field(&self.node, "conf");
-        let kong = str_field(&self.node, "kong");
+        let conf = &self.node.conf;
+        let kong = &self.node.kong;
         self.cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
     }
@@ -180,7 +179,7 @@ fn assert_changes_leave_the_server_alone(version: &str) {
         return;
     };
     let cluster = &fixture.cluster;
-    let id = str_field(&fixture.node, "id");
+    let id = fixture.node.id.as_str();
     let release = |version: &str| -> PathBuf { plugins::working(cluster.temp(), "hello", version) };
 
     let wrong_answers = fixture.wrong_answers_during(|| {
@@ -229,10 +228,8 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
         return;
     };
     // A real Kong may have another version. The report says what the outage means for that one.
-    let is_kong_3_4 = fixture
-        .cluster
-        .json(&["node", "get", str_field(&fixture.node, "id")])["kong_version"]
-        == "3.4.2";
+    let is_kong_3_4 =
+        fixture.cluster.json(&["node", "get", &fixture.node.id])["kong_version"] == "3.4.2";
     let effect = if is_kong_3_4 {
         "lets requests through"
     } else {

@@ -4,7 +4,7 @@
 use std::fs;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong};
 use kctl_tests::output::wait_for_status;
 use kctl_tests::plugins;
 
@@ -38,20 +38,11 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
 
     // Break Kong with a reload by hand. The agent's own reloads cannot help.
     fs::write(&marker, "").unwrap();
-    run_kong(
-        &node,
-        &[
-            "reload",
-            "-p",
-            str_field(&node, "prefix"),
-            "-c",
-            str_field(&node, "conf"),
-        ],
-    );
+    run_kong(&node, &["reload", "-p", &node.prefix, "-c", &node.conf]);
     let status = wait_for_status(&cluster, "REPAIR_STOPPED");
     assert!(status.contains("500"), "{status}");
     assert!(
-        status.contains(&format!("kctl node reconcile {}", str_field(&node, "id"))),
+        status.contains(&format!("kctl node reconcile {}", node.id)),
         "{status}"
     );
 
@@ -60,9 +51,7 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
 
     // Once the cause is gone, `node reconcile` allows another reload.
     fs::remove_file(&marker).unwrap();
-    cluster
-        .kctl(&["node", "reconcile", str_field(&node, "id")])
-        .ok();
+    cluster.kctl(&["node", "reconcile", &node.id]).ok();
     wait_for_status(&cluster, "Nothing needs attention");
     assert_eq!(cluster.sighup_count(&node), 6);
 }

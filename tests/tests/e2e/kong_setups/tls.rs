@@ -11,12 +11,11 @@ use kctl_tests::kong_nodes::{
     remove_and_verify, restart_with_settings, str_field, use_on_route, wait_until_served,
 };
 use kctl_tests::process::kill;
-use kctl_tests::{plugins, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, plugins, until};
 
 /// Restarts Kong with TLS on the listeners of `servers`, and with `extra_settings`.
-fn enable_tls(node: &Value, servers: &[&str], extra_settings: &[(&str, &str)]) {
-    let conf = fs::read_to_string(str_field(node, "conf")).unwrap();
+fn enable_tls(node: &DevNode, servers: &[&str], extra_settings: &[(&str, &str)]) {
+    let conf = fs::read_to_string(&node.conf).unwrap();
     let mut listeners = Vec::new();
     for (key, address) in conf.lines().filter_map(|line| line.split_once(" = ")) {
         if servers.contains(&key.trim_end_matches("_listen")) {
@@ -54,14 +53,7 @@ fn write_certificate(cluster: &Cluster, name: &str) -> [String; 2] {
 fn doctor(cluster: &Cluster, extra_args: &[&str]) -> KctlOutput {
     let node = cluster.node("kong-1");
     let args = [
-        "doctor",
-        "--local",
-        "--conf",
-        str_field(&node, "conf"),
-        "--kong",
-        str_field(&node, "kong"),
-        "-o",
-        "json",
+        "doctor", "--local", "--conf", &node.conf, "--kong", &node.kong, "-o", "json",
     ];
     cluster.kctl(&[&args, extra_args].concat())
 }
@@ -217,7 +209,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         assert_eq!(cluster.sighup_count(&node), reloads);
 
         // An agent that has the certificate can change the node.
-        kill(&node["agent_pid"]);
+        kill(&node.agent_pid);
         let config = agent_config(&node);
         let keys = format!("[kong]\nadmin_cert_file = {cert:?}\nadmin_key_file = {key:?}\n");
         fs::write(

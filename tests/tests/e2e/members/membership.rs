@@ -146,7 +146,7 @@ fn assert_id_cannot_be_reused(cluster: &Cluster, id: u64) {
 /// The agents learn the new member's address, and work with it as their leader.
 fn assert_agents_follow_fourth_member(cluster: &Cluster, address: &str) {
     for node in cluster.nodes() {
-        let path = Path::new(node["agent_dir"].as_str().unwrap()).join("members");
+        let path = Path::new(&node.agent_dir).join("members");
         until("the agent to save the new member's address", || {
             std::fs::read_to_string(&path)
                 .ok()
@@ -390,7 +390,7 @@ fn get_node(cluster: &Cluster, id: &str) -> Option<Value> {
 
 fn wait_until_nodes_are_rejected(cluster: &Cluster) {
     for node in cluster.nodes() {
-        let id = node["id"].as_str().unwrap();
+        let id = &node.id;
         until("the node to be rejected", || {
             let status = get_node(cluster, id)?;
             let conditions = status["conditions"].to_string();
@@ -433,7 +433,7 @@ fn approve_nodes(cluster: &Cluster) {
     // that the backup does not know is reported as unmanaged.
     for node in cluster.nodes() {
         let status = until("the node to follow the restored cluster", || {
-            let status = get_node(cluster, node["id"].as_str().unwrap())?;
+            let status = get_node(cluster, &node.id)?;
             (status["state"] == "Live" && plugin(&status, "moved")["state"] == "held")
                 .then_some(status)
         });

@@ -60,8 +60,8 @@ fn find_copies(path: &Path, version: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-fn path_of<'a>(daemon: &'a Value, key: &str) -> &'a Path {
-    Path::new(str_field(daemon, key))
+fn data_dir_of(member: &Value) -> &Path {
+    Path::new(str_field(member, "data_dir"))
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn keep_releases_prunes_all_that_nothing_needs() {
     prepend(config, "keep_releases = 1\n");
     let _member = Daemon::member(config);
 
-    let data_dir = path_of(member, "data_dir");
+    let data_dir = data_dir_of(member);
     until("the oldest release to go", || {
         find_copies(data_dir, "1.0.0").is_empty().then_some(())
     });
@@ -228,7 +228,7 @@ fn a_members_low_disk_is_named() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let member = &cluster.members()[0];
     stop(&member["pid"]);
-    let Some(disk) = move_to_small_disk(path_of(member, "data_dir")) else {
+    let Some(disk) = move_to_small_disk(data_dir_of(member)) else {
         return;
     };
     let _member = Daemon::member(&cluster.member_config(1));
@@ -244,8 +244,8 @@ fn a_members_low_disk_is_named() {
 fn a_full_disk_is_still_named_when_it_has_ended_the_agent() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = &cluster.nodes()[0];
-    stop(&node["agent_pid"]);
-    let Some(disk) = move_to_small_disk(path_of(node, "agent_dir")) else {
+    stop(&node.agent_pid);
+    let Some(disk) = move_to_small_disk(Path::new(&node.agent_dir)) else {
         return;
     };
     let _agent = Daemon::agent(&agent_config(node));

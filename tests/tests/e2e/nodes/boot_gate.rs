@@ -9,9 +9,9 @@ use std::process::Command;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::{agent_config, new_node};
-use kctl_tests::kong_nodes::{stop_kong, str_field};
+use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::process::{freeze, kill};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::Value;
 
 fn sync(config: &Path, args: &[&str]) -> KctlOutput {
@@ -48,14 +48,14 @@ fn configured_kong_bin(cluster: &Cluster, config: &Path) -> PathBuf {
 }
 
 /// Kills the node's agent and stops its Kong.
-fn take_down(node: &Value) {
-    kill(&node["agent_pid"]);
+fn take_down(node: &DevNode) {
+    kill(&node.agent_pid);
     stop_kong(node);
 }
 
-fn start_kong(cluster: &Cluster, node: &Value) {
+fn start_kong(cluster: &Cluster, node: &DevNode) {
     let kong_bin = configured_kong_bin(cluster, &agent_config(node));
-    kong(&kong_bin, &["start", "-c", str_field(node, "conf")]).ok();
+    kong(&kong_bin, &["start", "-c", &node.conf]).ok();
 }
 
 fn wait_until_verified(cluster: &Cluster, id: &str, plugin: &str) {
@@ -101,7 +101,13 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let conf = home.join("kong.conf");
     let prefix = home.join("prefix");
     let kong = configured_kong_bin(&cluster, &config);
-    let node = serde_json::json!({ "conf": conf, "prefix": prefix, "kong": kong, "id": "kong-9" });
+    let node = DevNode {
+        id: "kong-9".into(),
+        kong: kong.display().to_string(),
+        conf: conf.display().to_string(),
+        prefix: prefix.display().to_string(),
+        ..DevNode::default()
+    };
     start_kong(&cluster, &node);
     let agent = Daemon::agent(&config);
     wait_until_verified(&cluster, "kong-9", "probe");
@@ -132,8 +138,8 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
 
     // Beside a running agent sync changes nothing, and fails if something is missing. The agent is
     // stopped with a signal here; otherwise it would repair the file during the check.
-    freeze(&node["agent_pid"]);
-    let before = fs::read_to_string(str_field(&node, "conf")).unwrap();
+    freeze(&node.agent_pid);
+    let before = fs::read_to_string(&node.conf).unwrap();
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
@@ -151,10 +157,7 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     assert!(output.stderr.contains("first"), "{output:?}");
     sync(&config, &["--best-effort"]).ok();
     fs::write(&handler, &intact_handler).unwrap();
-    assert_eq!(
-        fs::read_to_string(str_field(&node, "conf")).unwrap(),
-        before
-    );
+    assert_eq!(fs::read_to_string(&node.conf).unwrap(), before);
 
     // sync fetches damaged files again.
     take_down(&node);
@@ -164,10 +167,7 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
         fs::read(release_dir(&node, "first").join("kong/plugins/first/handler.lua")).unwrap(),
         intact_handler
     );
-    assert_eq!(
-        fs::read_to_string(str_field(&node, "conf")).unwrap(),
-        before
-    );
+    assert_eq!(fs::read_to_string(&node.conf).unwrap(), before);
 
     // Without the control plane sync uses the last known spec, and cannot repair damaged files.
     let member = cluster.members()[0].clone();
@@ -268,7 +268,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     );
 
     // The gate alone, without an agent, makes Kong start with the plugin.
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     sync(&agent_config(&node), &[]).ok();
     start_kong(&cluster, &node);
     assert_eq!(
@@ -285,10 +285,8 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
 }
 
 /// The directory of a plugin's only release in a node's store.
-fn release_dir(node: &Value, plugin: &str) -> PathBuf {
-    let store = Path::new(str_field(node, "lua_dir"))
-        .join("store")
-        .join(plugin);
+fn release_dir(node: &DevNode, plugin: &str) -> PathBuf {
+    let store = Path::new(&node.lua_dir).join("store").join(plugin);
     fs::read_dir(store).unwrap().next().unwrap().unwrap().path()
 }
 

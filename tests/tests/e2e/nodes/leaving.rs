@@ -9,7 +9,7 @@ use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::kong_nodes::{
-    restart_with_settings, stop_kong, str_field, use_on_route_to, wait_until_served,
+    restart_with_settings, stop_kong, use_on_route_to, wait_until_served,
 };
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::stop;
@@ -61,9 +61,9 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
 
     // The machine may still run the boot gate, `sync --once`, before Kong starts. That command
     // must neither wait for the cluster nor change kong.conf.
-    stop(&node["agent_pid"]);
+    stop(&node.agent_pid);
     stop_kong(&node);
-    let conf = fs::read_to_string(str_field(&node, "conf")).unwrap();
+    let conf = fs::read_to_string(&node.conf).unwrap();
     let config = agent_config(&node);
     let gate = cluster.kctl(&[
         "node-agent",
@@ -75,10 +75,10 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
         config.to_str().unwrap(),
     ]);
     assert_contains(&gate.ok(), "nothing was changed");
-    assert_eq!(fs::read_to_string(str_field(&node, "conf")).unwrap(), conf);
+    assert_eq!(fs::read_to_string(&node.conf).unwrap(), conf);
 
     // Kong restarts with the plugin even after the agent's state is deleted.
-    fs::remove_dir_all(str_field(&node, "agent_dir")).unwrap();
+    fs::remove_dir_all(&node.agent_dir).unwrap();
     restart_with_settings(&node, &[]);
     wait_until_served(&[node], Some("1.0.0"));
 }

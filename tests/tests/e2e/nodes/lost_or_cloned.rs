@@ -5,7 +5,7 @@ use std::process::Command;
 use kctl_tests::cluster::{Cluster, kctl_binary};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;
-use kctl_tests::kong_nodes::{run_kong, str_field};
+use kctl_tests::kong_nodes::run_kong;
 use kctl_tests::output::wait_for_status;
 use kctl_tests::process::{freeze, signal};
 use kctl_tests::{exit_code, plugins, until};
@@ -16,7 +16,7 @@ use super::{has_condition, id, node_status, start_install};
 fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     let cluster = Cluster::start(1, 2);
     let lost_node = cluster.nodes()[1].clone();
-    freeze(&lost_node["agent_pid"]);
+    freeze(&lost_node.agent_pid);
     until("the node to be lost", || {
         (node_status(&cluster, &id(&lost_node))["state"] == "Lost").then_some(())
     });
@@ -58,7 +58,7 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
         "at most one for each step: {output:?}"
     );
 
-    signal(&lost_node["agent_pid"], "CONT");
+    signal(&lost_node.agent_pid, "CONT");
     until("the node to catch up", || {
         (!has_condition(&node_status(&cluster, &id(&lost_node)), "LEFT_OVER")).then_some(())
     });
@@ -81,7 +81,7 @@ fn no_barrier_passes_while_a_clone_runs() {
     .unwrap();
     assert!(
         Command::new("cp")
-            .args(["-a", str_field(&original, "agent_dir")])
+            .args(["-a", &original.agent_dir])
             .arg(&home)
             .status()
             .unwrap()

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, get, request};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::kong_nodes::restart_with_settings;
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::other_tools::{config_id, kctl_ok, only_config};
 
@@ -30,11 +30,11 @@ consumers:
   - {name: rate-limiting, config: {hour: 7}}
 ";
 
-fn declarative_file(node: &Value) -> PathBuf {
-    Path::new(str_field(node, "conf")).with_file_name("release.yml")
+fn declarative_file(node: &DevNode) -> PathBuf {
+    Path::new(&node.conf).with_file_name("release.yml")
 }
 
-fn read_file(node: &Value) -> String {
+fn read_file(node: &DevNode) -> String {
     fs::read_to_string(declarative_file(node)).unwrap()
 }
 
@@ -66,8 +66,8 @@ fn start_cluster(texts: &[&str]) -> Cluster {
 }
 
 /// Loads a configuration into the running Kong, without changing its file.
-fn post_config(node: &Value, config: &str) {
-    let url = format!("{}/config", str_field(node, "admin"));
+fn post_config(node: &DevNode, config: &str) {
+    let url = format!("{}/config", node.admin);
     let (code, answer) = request(Method::POST, &url, Some(json!({ "config": config }))).unwrap();
     assert_eq!(code, 201, "{answer}");
 }
@@ -186,9 +186,7 @@ fn a_change_is_refused_while_a_running_kong_differs_from_its_file() {
     assert_ne!(output.code, 0, "{output:?}");
     assert!(format!("{output:?}").contains("route extra"), "{output:?}");
     assert_eq!(
-        get(&format!("{}/routes/extra", str_field(&nodes[1], "admin")))
-            .unwrap()
-            .0,
+        get(&format!("{}/routes/extra", nodes[1].admin)).unwrap().0,
         200
     );
 

@@ -6,15 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::{plugins, until};
+use kctl_tests::{DevNode, plugins, until};
 use serde_json::Value;
 
 /// Installs a plugin by hand: files in a directory of the node's own, two lines in its kong.conf,
 /// prepare, reload. Returns the plugin's directory.
-fn install_by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) -> PathBuf {
-    let lua_root = cluster
-        .temp()
-        .join(format!("hand-{}", node["id"].as_str().unwrap()));
+fn install_by_hand(cluster: &Cluster, node: &DevNode, sources: &Path, name: &str) -> PathBuf {
+    let lua_root = cluster.temp().join(format!("hand-{}", node.id));
     let plugin_dir = lua_root.join("kong/plugins").join(name);
     fs::create_dir_all(&plugin_dir).unwrap();
     for file in ["handler.lua", "schema.lua"] {
@@ -25,15 +23,15 @@ fn install_by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) 
         .unwrap();
     }
 
-    let conf = node["conf"].as_str().unwrap();
+    let conf = &node.conf;
     let text = fs::read_to_string(conf).unwrap();
     let path = format!(
         "lua_package_path = {}/?.lua;./?.lua;./?/init.lua;",
         lua_root.display()
     );
     fs::write(conf, format!("{text}\nplugins = bundled,{name}\n{path}\n")).unwrap();
-    let kong = node["kong"].as_str().unwrap();
-    let prefix = node["prefix"].as_str().unwrap();
+    let kong = &node.kong;
+    let prefix = &node.prefix;
 
     for args in [
         vec!["prepare", "-c", conf, "-p", prefix],
@@ -131,8 +129,8 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
     let cluster = Cluster::start(1, 2);
     let plugin_dirs = install_by_hand_everywhere(&cluster, "handmade", "1.0.0");
     fs::write(plugin_dirs[1].join("more.lua"), "return {}\n").unwrap();
-    let id = cluster.nodes()[0]["id"].as_str().unwrap().to_owned();
-    let other_id = cluster.nodes()[1]["id"].as_str().unwrap().to_owned();
+    let id = cluster.nodes()[0].id.clone();
+    let other_id = cluster.nodes()[1].id.clone();
     until("both nodes to report it", || {
         let first_report = unmanaged_plugins(&cluster, &id);
         let second_report = unmanaged_plugins(&cluster, &other_id);

@@ -169,7 +169,7 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     let agents: Vec<_> = cluster
         .nodes()
         .iter()
-        .map(|n| n["agent_pid"].clone())
+        .map(|n| n.agent_pid.clone())
         .collect();
     agents.iter().for_each(freeze);
     let root = cluster.temp();
@@ -314,11 +314,7 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     let nodes = cluster.nodes();
 
     // This file makes the plugin `moody` fail on the third node.
-    std::fs::write(
-        format!("{}/poison", nodes[2]["prefix"].as_str().unwrap()),
-        "",
-    )
-    .unwrap();
+    std::fs::write(format!("{}/poison", nodes[2].prefix), "").unwrap();
 
     // The install fails in the third wave. By then, the first two waves have both of the other
     // plugins.
@@ -414,11 +410,7 @@ fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
     assert_each_node_reloaded_once(&cluster, &before);
 
     // One plugin fails on the second node. The first node reloads twice: forward, and back.
-    std::fs::write(
-        format!("{}/stamp-3.0.0", str_field(&cluster.nodes()[1], "prefix")),
-        "",
-    )
-    .unwrap();
+    std::fs::write(format!("{}/stamp-3.0.0", cluster.nodes()[1].prefix), "").unwrap();
     let before = reload_counts(&cluster)[0];
     install_both(&cluster, "3.0.0", &[]).fails_with("poisoned");
     assert_both_run(&cluster, "2.0.0");
@@ -435,7 +427,7 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
     let nodes = cluster.nodes();
 
     // The upgrade misses one node whose agent is frozen, and one whose Kong is down.
-    freeze(&nodes[1]["agent_pid"]);
+    freeze(&nodes[1].agent_pid);
     stop_kong(&nodes[2]);
 
     let response: Value =
@@ -459,16 +451,10 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
             .then_some(())
     });
 
-    signal(&nodes[1]["agent_pid"], "CONT");
+    signal(&nodes[1].agent_pid, "CONT");
     run_kong(
         &nodes[2],
-        &[
-            "start",
-            "-c",
-            str_field(&nodes[2], "conf"),
-            "-p",
-            str_field(&nodes[2], "prefix"),
-        ],
+        &["start", "-c", &nodes[2].conf, "-p", &nodes[2].prefix],
     );
     until("all nodes to catch up", || {
         let loaded = ["seal", "stamp"]
@@ -493,9 +479,7 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
     // preflight covers the whole batch.
     install(&cluster, &["alpha", "beta", "gamma"], &[]).ok();
     for node in cluster.nodes() {
-        let log = cluster
-            .dir
-            .join(format!("log/agent-{}.log", str_field(&node, "id")));
+        let log = cluster.dir.join(format!("log/agent-{}.log", node.id));
         let log = std::fs::read_to_string(log).unwrap();
         assert_eq!(log.matches("trying a scratch Kong").count(), 1, "{log}");
     }

@@ -18,10 +18,8 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::go::{
     self, Mode, NAME, guard_route, processes, wait_until_guarded, wrong_statuses_during,
 };
-use kctl_tests::kong_nodes::str_field;
 use kctl_tests::output::wait_for_status;
-use kctl_tests::{plugins, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, plugins, until};
 
 const KEEPER: &str = "kctl-keeper";
 /// The default version of the stand-in.
@@ -42,7 +40,7 @@ fn start_cluster(nodes: usize, kong_version: &str) -> Option<Cluster> {
 
 /// Like [`start_cluster`], with version 1.0.0 of the plugin on the route `/r`. Also returns the
 /// nodes.
-fn start_guarded_cluster(nodes: usize, version: &str) -> Option<(Cluster, Vec<Value>)> {
+fn start_guarded_cluster(nodes: usize, version: &str) -> Option<(Cluster, Vec<DevNode>)> {
     let cluster = start_cluster(nodes, version)?;
     install(&cluster, "1.0.0", Mode::Good).ok();
     let nodes = cluster.nodes();
@@ -55,12 +53,12 @@ fn install(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
     cluster.install(&go::build(cluster.temp(), version, mode))
 }
 
-fn lua_dir(node: &Value) -> &Path {
-    Path::new(str_field(node, "lua_dir"))
+fn lua_dir(node: &DevNode) -> &Path {
+    Path::new(&node.lua_dir)
 }
 
-fn conf(node: &Value) -> String {
-    fs::read_to_string(str_field(node, "conf")).unwrap()
+fn conf(node: &DevNode) -> String {
+    fs::read_to_string(&node.conf).unwrap()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +68,7 @@ struct ServerPids {
 }
 
 /// Waits until the node has exactly one server and one keeper.
-fn wait_for_single_server(node: &Value) -> ServerPids {
+fn wait_for_single_server(node: &DevNode) -> ServerPids {
     until("one server", || {
         match (
             &processes(lua_dir(node), NAME)[..],
@@ -102,9 +100,8 @@ fn assert_nothing_runs(dir: &Path) {
 }
 
 #[track_caller]
-fn assert_no_trace(node: &Value, original_conf: &str) {
-    let kong_env =
-        fs::read_to_string(Path::new(str_field(node, "prefix")).join(".kong_env")).unwrap();
+fn assert_no_trace(node: &DevNode, original_conf: &str) {
+    let kong_env = fs::read_to_string(Path::new(&node.prefix).join(".kong_env")).unwrap();
     assert!(!kong_env.contains("my_auth"), "{kong_env}");
     assert!(!kong_env.contains(NAME), "{kong_env}");
     assert_eq!(conf(node), original_conf);
@@ -122,8 +119,7 @@ fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
     };
     let nodes = cluster.nodes();
     let original_confs: Vec<String> = nodes.iter().map(conf).collect();
-    let is_kong_3_4 =
-        cluster.json(&["node", "get", str_field(&nodes[0], "id")])["kong_version"] == "3.4.2";
+    let is_kong_3_4 = cluster.json(&["node", "get", &nodes[0].id])["kong_version"] == "3.4.2";
 
     // kctl warns that Kong 3.4 lets requests through while a server is down.
     let output = install(&cluster, "1.0.0", Mode::Good);
@@ -156,8 +152,8 @@ fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
             .ok();
         cluster.remove("hello").ok();
 
-        let conf = str_field(&nodes[0], "conf");
-        let kong = str_field(&nodes[0], "kong");
+        let conf = &nodes[0].conf;
+        let kong = &nodes[0].kong;
         cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
             .ok();

@@ -86,7 +86,7 @@ fn directories_rocks_and_archives_can_be_installed() {
     // `kctl status` agrees with what each Kong reports.
     let status = cluster.json(&["status"]);
     for node in cluster.nodes() {
-        let id = node["id"].as_str().unwrap();
+        let id = node.id.as_str();
         let node_status = status["nodes"]
             .as_array()
             .unwrap()
@@ -204,7 +204,7 @@ fn a_failure_after_the_reload_rolls_the_upgrade_back() {
             cluster.loaded_version(&node, "late").as_deref(),
             Some("1.0.0")
         );
-        let ready = format!("{}/status/ready", node["status"].as_str().unwrap());
+        let ready = format!("{}/status/ready", node.status);
         until("the node to be ready again", || {
             (get(&ready).ok()?.0 == 200).then_some(())
         });
@@ -229,7 +229,7 @@ fn an_install_survives_every_kill() {
         let id = output.stdout.trim().to_owned();
         match *victim {
             "leader" => kill(&cluster.leader()["pid"]),
-            "agent" => kill(&cluster.nodes()[0]["agent_pid"]),
+            "agent" => kill(&cluster.nodes()[0].agent_pid),
             _ => cluster.members().iter().for_each(|m| kill(&m["pid"])),
         }
         let operation = cluster.wait_until_ended(&id);
@@ -246,7 +246,7 @@ fn an_install_survives_every_kill() {
             assert!(
                 (1..=2).contains(&reloads),
                 "{victim}: {reloads} HUPs on {}",
-                node["id"]
+                node.id
             );
         }
     }
@@ -259,7 +259,7 @@ fn an_installed_plugin_can_be_used_on_a_route() {
     cluster
         .install(&plugins::working(root, "marker", "1.0.0"))
         .ok();
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     let post = |path: &str, body| {
         let url = format!("{admin}{path}");
         let (status, _) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
@@ -278,7 +278,7 @@ fn an_installed_plugin_can_be_used_on_a_route() {
 fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     let cluster = Cluster::start(1, 2);
     let node = cluster.node("kong-2");
-    let lua_dir = std::path::PathBuf::from(node["lua_dir"].as_str().unwrap());
+    let lua_dir = std::path::PathBuf::from(&node.lua_dir);
     let Some(disk) = SmallFilesystem::mount(&lua_dir, "size=16m") else {
         return;
     };

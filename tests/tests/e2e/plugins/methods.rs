@@ -12,8 +12,7 @@ use std::process::Command;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::{exit_code, plugins, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, exit_code, plugins, until};
 
 fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -36,8 +35,8 @@ fn luarocks(tree: &Path, args: &[&str]) -> String {
 }
 
 /// The directory from which a node's Kong loads the plugin.
-fn loaded_from(node: &Value, plugin: &str) -> PathBuf {
-    let conf = fs::read_to_string(node["conf"].as_str().unwrap()).unwrap();
+fn loaded_from(node: &DevNode, plugin: &str) -> PathBuf {
+    let conf = fs::read_to_string(&node.conf).unwrap();
     let line = conf
         .lines()
         .rev()
@@ -139,9 +138,7 @@ fn read_last_purge_summary(cluster: &Cluster) -> String {
 /// An agent deletes a plugin's private LuaRocks tree only after its last workers have ended.
 fn wait_until_private_tree_is_gone(cluster: &Cluster, plugin: &str) {
     for node in cluster.nodes() {
-        let tree = Path::new(node["lua_dir"].as_str().unwrap())
-            .join("luarocks")
-            .join(plugin);
+        let tree = Path::new(&node.lua_dir).join("luarocks").join(plugin);
         until("the private tree to be deleted", || {
             (!tree.exists()).then_some(())
         });
@@ -168,7 +165,7 @@ fn assert_methods_are_shown(cluster: &Cluster, tree: &Path, by_hand: &Path) {
         assert_eq!(details["place"].as_str(), Some(place), "{name}");
 
         for node in cluster.nodes() {
-            let details = cluster.json(&["node", "get", node["id"].as_str().unwrap()]);
+            let details = cluster.json(&["node", "get", &node.id]);
             let plugin = details["plugins"]
                 .as_array()
                 .unwrap()
@@ -185,7 +182,7 @@ fn assert_methods_are_shown(cluster: &Cluster, tree: &Path, by_hand: &Path) {
 fn assert_plugins_load_from_their_places(cluster: &Cluster, tree: &Path, by_hand: &Path) {
     let canonical = |path: &Path| fs::canonicalize(path).unwrap();
     for node in cluster.nodes() {
-        let agent_dir = canonical(Path::new(node["lua_dir"].as_str().unwrap()));
+        let agent_dir = canonical(Path::new(&node.lua_dir));
         assert!(loaded_from(&node, "native").starts_with(agent_dir.join("store")));
         let rocky = loaded_from(&node, "rocky");
         assert!(rocky.starts_with(agent_dir.join("luarocks")));
@@ -334,7 +331,7 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         let output = cluster.kctl(&[args, &["--all-nodes", "--yes", "--detach"]].concat());
         assert_eq!(output.code, 0, "{output:?}");
         until("the moment for the kill", || should_kill().then_some(()));
-        kill(&cluster.nodes()[0]["agent_pid"]);
+        kill(&cluster.nodes()[0].agent_pid);
         let operation = cluster.wait_until_ended(output.stdout.trim());
         assert_eq!(operation["phase"], "Succeeded", "{args:?}: {operation:#}");
     };
@@ -383,12 +380,11 @@ fn files_stay_while_another_plugin_requires_them() {
     let root = cluster.temp();
     let tree = root.join("tree");
     let node = cluster.nodes()[0].clone();
-    let field = |key: &str| node[key].as_str().unwrap().to_owned();
 
     // Put the tree into the node's Lua path, where /usr/local always is.
-    let conf = fs::read_to_string(field("conf")).unwrap();
+    let conf = fs::read_to_string(&node.conf).unwrap();
     fs::write(
-        field("conf"),
+        &node.conf,
         format!(
             "{conf}\nlua_package_path = {}/share/lua/5.1/?.lua;;\n",
             tree.display()
@@ -397,10 +393,10 @@ fn files_stay_while_another_plugin_requires_them() {
     .unwrap();
 
     for args in [
-        vec!["prepare", "-c", &field("conf"), "-p", &field("prefix")],
-        vec!["reload", "-p", &field("prefix")],
+        vec!["prepare", "-c", &node.conf, "-p", &node.prefix],
+        vec!["reload", "-p", &node.prefix],
     ] {
-        let output = Command::new(field("kong")).args(&args).output().unwrap();
+        let output = Command::new(&node.kong).args(&args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
@@ -536,7 +532,7 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
     cluster.remove("gamma").ok();
     assert!(!tree.join("share/lua/5.1/resty").exists());
     assert!(!tree.join("share/lua/5.1/kong").exists());
-    let leftover_count = fs::read_dir(Path::new(node["lua_dir"].as_str().unwrap()).join("store"))
+    let leftover_count = fs::read_dir(Path::new(&node.lua_dir).join("store"))
         .unwrap()
         .count();
     assert_eq!(leftover_count, 0);

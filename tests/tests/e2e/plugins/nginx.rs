@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::{exit_code, plugins, until};
-use serde_json::{Value, json};
+use kctl_tests::cluster::Cluster;
+use kctl_tests::{DevNode, exit_code, plugins, until};
+use serde_json::json;
 
 const KEY: &str = "nginx_http_lua_shared_dict";
 /// The line of kong.conf that the test plugins need.
@@ -14,8 +14,8 @@ const SETTING: &str = "nginx_http_lua_shared_dict = my_cache 10m";
 /// The kctl.toml with which a plugin declares that need.
 const DECLARATION: &str = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
 
-fn conf(node: &Value) -> String {
-    fs::read_to_string(node["conf"].as_str().unwrap()).unwrap()
+fn conf(node: &DevNode) -> String {
+    fs::read_to_string(&node.conf).unwrap()
 }
 
 fn confs(cluster: &Cluster) -> Vec<String> {
@@ -33,7 +33,7 @@ fn write_plugin_with_module(root: &Path, name: &str, text: &str) -> std::path::P
 }
 
 /// The lines of the node's kong.conf that define shared dictionaries.
-fn shared_dict_lines(node: &Value) -> Vec<String> {
+fn shared_dict_lines(node: &DevNode) -> Vec<String> {
     conf(node)
         .lines()
         .filter(|l| l.starts_with(KEY))
@@ -63,7 +63,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     // With the flag kctl sets it. On one node, the user already has a line with the same key.
     let nodes = cluster.nodes();
     let user_conf = format!("{}{KEY} = mine 1m\n", before[0]);
-    fs::write(nodes[0]["conf"].as_str().unwrap(), &user_conf).unwrap();
+    fs::write(&nodes[0].conf, &user_conf).unwrap();
     cluster.install_with(&needy, &["--set-nginx"]).ok();
     assert_eq!(
         cluster.loaded_versions("needy"),
@@ -130,14 +130,14 @@ fn install_plugins_with_same_dictionary(cluster: &Cluster, root: &Path) {
 }
 
 /// The agent restores a line that a person deleted, here on the second node.
-fn assert_deleted_line_is_restored(nodes: &[Value]) {
+fn assert_deleted_line_is_restored(nodes: &[DevNode]) {
     let complete_conf = conf(&nodes[1]);
     let edited_conf: String = complete_conf
         .lines()
         .filter(|l| !l.starts_with(KEY))
         .map(|l| format!("{l}\n"))
         .collect();
-    fs::write(nodes[1]["conf"].as_str().unwrap(), edited_conf).unwrap();
+    fs::write(&nodes[1].conf, edited_conf).unwrap();
     until("the agent to restore kong.conf", || {
         (conf(&nodes[1]).contains(SETTING)).then_some(())
     });
@@ -166,7 +166,7 @@ fn nginx_settings_of_the_user_are_never_changed() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     let node = cluster.nodes().remove(0);
-    let path = node["conf"].as_str().unwrap().to_owned();
+    let path = node.conf.clone();
     let user_conf = format!("{}{SETTING}\n", conf(&node));
     fs::write(&path, &user_conf).unwrap();
     let needy = plugins::with_shared_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));

@@ -14,7 +14,7 @@ use kctl_tests::extra_nodes::new_node_in;
 use kctl_tests::go::{self, Mode};
 use kctl_tests::kong_nodes::{restart_with_settings, stop_kong, str_field};
 use kctl_tests::output::assert_contains;
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::{Value, json};
 
 /// Runs kctl in the test's directory.
@@ -40,18 +40,19 @@ fn write(root: &Path, path: &str, text: &str) {
 
 /// The only node of the group prod. It has no database.
 struct ProdNode {
-    node: Value,
+    node: DevNode,
     _agent: Daemon,
 }
 
 impl ProdNode {
     fn join(cluster: &Cluster) -> Self {
         let (home, agent) = new_node_in(cluster, "prod-1", "prod");
-        let node = json!({
-            "kong": cluster.nodes()[0]["kong"],
-            "conf": home.join("kong.conf"),
-            "prefix": home.join("prefix"),
-        });
+        let node = DevNode {
+            kong: cluster.nodes()[0].kong.clone(),
+            conf: home.join("kong.conf").display().to_string(),
+            prefix: home.join("prefix").display().to_string(),
+            ..DevNode::default()
+        };
         write(
             &home,
             "kong.yml",
@@ -113,7 +114,7 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
     run(&cluster, "plugin remove my-auth --group prod --yes").ok();
     assert!(servers().is_empty());
     assert!(
-        !fs::read_to_string(str_field(&prod.node, "conf"))
+        !fs::read_to_string(&prod.node.conf)
             .unwrap()
             .contains("pluginserver")
     );
@@ -164,10 +165,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
     run(&format!("{PROMOTE} --signature x.rock.minisig")).ok();
     assert_eq!(digest("prod"), digest("default"));
-    assert_contains(
-        &fs::read_to_string(str_field(&prod.node, "conf")).unwrap(),
-        "x_cache 1m",
-    );
+    assert_contains(&fs::read_to_string(&prod.node.conf).unwrap(), "x_cache 1m");
     assert_contains(&run(PROMOTE).ok(), "nothing to do");
 
     // A release whose rollout still runs, or was aborted, is not promoted.

@@ -22,7 +22,7 @@ fn start_kong(cluster: &Cluster, conf: &Path) {
         "-p",
         prefix.to_str().unwrap(),
     ];
-    let output = Command::new(node["kong"].as_str().unwrap())
+    let output = Command::new(&node.kong)
         .args(args)
         .current_dir("/")
         .output()
@@ -38,7 +38,7 @@ struct StopKongOnDrop<'a> {
 
 impl Drop for StopKongOnDrop<'_> {
     fn drop(&mut self) {
-        let kong = self.cluster.nodes()[0]["kong"].as_str().unwrap().to_owned();
+        let kong = self.cluster.nodes()[0].kong.clone();
         let _ = Command::new(kong)
             .args(["stop", "-p", self.prefix.to_str().unwrap()])
             .output();
@@ -84,7 +84,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
 
     // Stop one agent, so that the deletion cannot finish.
     let frozen_node = cluster.nodes()[1].clone();
-    freeze(&frozen_node["agent_pid"]);
+    freeze(&frozen_node.agent_pid);
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
@@ -129,7 +129,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
         (is_in_purge("kong-bare") && is_in_purge("kong-handmade")).then_some(())
     });
 
-    signal(&frozen_node["agent_pid"], "CONT");
+    signal(&frozen_node.agent_pid, "CONT");
     let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
 

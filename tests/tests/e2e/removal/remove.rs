@@ -7,12 +7,12 @@
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::{Value, json};
 
 /// Enables `plugin` on a route, through the Admin API of the first node. Returns the entity's id.
 fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     let post = |path: &str, body| {
         request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
     };
@@ -28,7 +28,7 @@ fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
 }
 
 fn count_entities(cluster: &Cluster, plugin: &str) -> usize {
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     let (_, list) = get(&format!("{admin}/plugins")).unwrap();
     list["data"].as_array().map_or(0, |entities| {
         entities
@@ -165,8 +165,8 @@ fn waiting_nodes(operation: &Value) -> Vec<String> {
 /// node with `reason`, and delete no files until `repair_kong` has run.
 fn assert_removal_waits_for_kong(
     reason: &str,
-    break_kong: impl Fn(&Value),
-    repair_kong: impl Fn(&Value),
+    break_kong: impl Fn(&DevNode),
+    repair_kong: impl Fn(&DevNode),
 ) {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let root = cluster.temp();
@@ -179,7 +179,7 @@ fn assert_removal_waits_for_kong(
     let id = start_removal(&cluster, "golden");
     until("the node to be the only one waited for", || {
         let operation = cluster.operation(&id);
-        let is_only_node = waiting_nodes(&operation) == [broken_node["id"].as_str().unwrap()];
+        let is_only_node = waiting_nodes(&operation) == [broken_node.id.as_str()];
         (is_only_node && operation["waiting_on"][0]["reason"] == reason).then_some(())
     });
 
@@ -197,8 +197,8 @@ fn assert_removal_waits_for_kong(
     }
 }
 
-fn kong(node: &Value, args: &[&str]) {
-    let output = std::process::Command::new(node["kong"].as_str().unwrap())
+fn kong(node: &DevNode, args: &[&str]) {
+    let output = std::process::Command::new(&node.kong)
         .args(args)
         .output()
         .unwrap();
@@ -207,18 +207,8 @@ fn kong(node: &Value, args: &[&str]) {
 
 #[test]
 fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
-    let text = |node: &Value, key: &str| node[key].as_str().unwrap().to_owned();
     assert_removal_waits_for_kong("KONG_DOWN", stop_kong, |node| {
-        kong(
-            node,
-            &[
-                "start",
-                "-c",
-                &text(node, "conf"),
-                "-p",
-                &text(node, "prefix"),
-            ],
-        )
+        kong(node, &["start", "-c", &node.conf, "-p", &node.prefix])
     });
 }
 
@@ -226,8 +216,8 @@ fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
 fn a_removal_waits_for_a_frozen_kong_and_names_its_node() {
     assert_removal_waits_for_kong(
         "KONG_STOPPED",
-        |node| freeze(&node["kong_pid"]),
-        |node| signal(&node["kong_pid"], "CONT"),
+        |node| freeze(&node.kong_pid),
+        |node| signal(&node.kong_pid, "CONT"),
     );
 }
 
@@ -241,7 +231,7 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
 
     // Stop the agent of one node, so that its Kong keeps the plugin.
     let frozen_node = cluster.nodes()[2].clone();
-    freeze(&frozen_node["agent_pid"]);
+    freeze(&frozen_node.agent_pid);
     let id = start_removal(&cluster, "golden");
     until("the other nodes to drop the plugin", || {
         let others = &cluster.nodes()[..2];
@@ -252,13 +242,13 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
     });
 
     // Configure the plugin again, through the node that still has it.
-    let url = format!("{}/plugins", frozen_node["admin"].as_str().unwrap());
+    let url = format!("{}/plugins", frozen_node.admin);
     let (code, answer) =
         request(reqwest::Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
     assert_eq!(code, 201, "{answer}");
 
     // The removal notices the new entity, and repeats its first step.
-    signal(&frozen_node["agent_pid"], "CONT");
+    signal(&frozen_node.agent_pid, "CONT");
     let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     let steps = operation["steps"].as_array().unwrap();
@@ -330,7 +320,7 @@ fn a_removal_stops_after_the_requested_step() {
 
     // Stop after the first step, then resume.
     let id = remove_up_to_step(&cluster, "detach");
-    let has_plugin = |node: &Value| {
+    let has_plugin = |node: &DevNode| {
         cluster.plugins_directive(node).contains("golden")
             && cluster.loaded_version(node, "golden").is_some()
     };
@@ -346,7 +336,7 @@ fn a_removal_stops_after_the_requested_step() {
         .ok();
     let entity = use_on_route(&cluster, "golden");
     let id = remove_up_to_step(&cluster, "disable");
-    let lacks_plugin = |node: &Value| {
+    let lacks_plugin = |node: &DevNode| {
         !cluster.plugins_directive(node).contains("golden")
             && cluster.loaded_version(node, "golden").is_none()
     };
@@ -359,7 +349,7 @@ fn a_removal_stops_after_the_requested_step() {
         cluster.nodes().iter().all(has_plugin),
         "a node did not get it back"
     );
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     assert_eq!(get(&format!("{admin}/plugins/{entity}")).unwrap().0, 200);
 }
 
@@ -385,11 +375,11 @@ fn a_disabled_plugin_can_be_enabled_again() {
     for node in cluster.nodes() {
         assert!(
             !cluster.plugins_directive(&node).contains("golden"),
-            "{node:#}"
+            "{node:#?}"
         );
         assert!(
             !cluster.plugin_files(&node, "golden").is_empty(),
-            "{node:#}"
+            "{node:#?}"
         );
     }
     cluster
@@ -407,14 +397,14 @@ fn a_disabled_plugin_can_be_enabled_again() {
     for node in cluster.nodes() {
         assert!(
             cluster.plugins_directive(&node).contains("golden"),
-            "{node:#}"
+            "{node:#?}"
         );
         assert!(
             cluster.loaded_version(&node, "golden").is_some(),
-            "{node:#}"
+            "{node:#?}"
         );
     }
-    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     assert_eq!(get(&format!("{admin}/plugins/{entity}")).unwrap().0, 200);
 }
 
@@ -438,7 +428,7 @@ fn assert_removal_and_restore_work(version: &str) {
     );
 
     let entity_exists = || {
-        let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+        let admin = cluster.nodes()[0].admin.clone();
         get(&format!("{admin}/plugins/{entity}")).unwrap().0 == 200
     };
 

@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 fn admin_url(cluster: &Cluster) -> String {
-    cluster.nodes()[0]["admin"].as_str().unwrap().to_owned()
+    cluster.nodes()[0].admin.clone()
 }
 
 /// Enables `plugin` globally, on a service and on a route, with various fields. Returns the
@@ -196,7 +196,7 @@ fn assert_purge_cannot_be_aborted(cluster: &Cluster) {
     cluster.wait_for_reason(&id, "CANARY_PAUSED");
 
     // Without its trash directory, one node cannot finish the purge.
-    let trash = std::path::Path::new(cluster.nodes()[2]["lua_dir"].as_str().unwrap()).join("trash");
+    let trash = std::path::Path::new(&cluster.nodes()[2].lua_dir).join("trash");
     let moved_trash = trash.with_extension("aside");
     std::fs::rename(&trash, &moved_trash).unwrap();
     cluster

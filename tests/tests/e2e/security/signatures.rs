@@ -88,7 +88,7 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
     .unwrap();
 
     // The supervisor restarts the agent with the new file.
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     cluster.install(&plugin).fails_with("SIGNATURE_MISSING");
     sign(&cluster, &plugin, &unknown_key);

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::packaged::{
     Master, PackagedNode, can_switch_users, chown_to_kong, write_with_mode,
 };
@@ -85,8 +85,8 @@ impl Site {
         let node = &self.kong.node;
         let mut command = self.cluster.command(&["doctor", "--local"]);
         command
-            .args(["--conf", str_field(node, "conf")])
-            .args(["--kong", str_field(node, "kong")])
+            .args(["--conf", &node.conf])
+            .args(["--kong", &node.kong])
             .args(flags);
         command
     }
@@ -98,7 +98,7 @@ impl Site {
 
     /// Makes Kong's executable, which is a wrapper script here, run a line of shell first.
     fn before_each_command(&self, line: &str) {
-        let script = std::fs::read_to_string(self.kong.path("kong")).unwrap();
+        let script = std::fs::read_to_string(&self.kong.node.kong).unwrap();
         let edited = self.path("bin/edited");
         write_with_mode(
             &edited,
@@ -106,7 +106,7 @@ impl Site {
             0o755,
         );
         chown_to_kong(&edited);
-        std::fs::rename(edited, self.kong.path("kong")).unwrap();
+        std::fs::rename(edited, &self.kong.node.kong).unwrap();
     }
 }
 

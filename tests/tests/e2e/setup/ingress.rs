@@ -17,7 +17,7 @@ use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field, use_on_route, wait_until_served};
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{freeze, signal};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ fn assert_ends_as(cluster: &Cluster, id: &str, phase: &str) {
 
 /// Starts a removal that pauses after its first pod. Returns its id and the pod that still has the
 /// plugin.
-fn remove_from_first(cluster: &Cluster) -> (String, Value) {
+fn remove_from_first(cluster: &Cluster) -> (String, DevNode) {
     let id = start_operation(
         cluster,
         &REMOVE,
@@ -85,7 +85,7 @@ fn remove_from_first(cluster: &Cluster) -> (String, Value) {
     (id, pod_with_plugin(cluster))
 }
 
-fn pod_with_plugin(cluster: &Cluster) -> Value {
+fn pod_with_plugin(cluster: &Cluster) -> DevNode {
     cluster
         .nodes()
         .into_iter()
@@ -93,15 +93,15 @@ fn pod_with_plugin(cluster: &Cluster) -> Value {
         .unwrap()
 }
 
-fn in_prefix(pod: &Value, name: &str) -> PathBuf {
-    Path::new(str_field(pod, "prefix")).join(name)
+fn in_prefix(pod: &DevNode, name: &str) -> PathBuf {
+    Path::new(&pod.prefix).join(name)
 }
 
 /// Installs a plugin that stalls the pod's next reload, while the old workers still serve.
 ///
 /// When Kong loads the plugin, it loops for up to 20 seconds while the file `brake` exists. It
 /// creates the file `braking` to show the test that the reload has begun.
-fn stall_next_reload(cluster: &Cluster, pod: &Value) {
+fn stall_next_reload(cluster: &Cluster, pod: &DevNode) {
     let code = r#"local prefix, limit = ngx.config.prefix(), os.time() + 20
         repeat
           local brake = io.open(prefix .. "/brake")
@@ -114,7 +114,7 @@ fn stall_next_reload(cluster: &Cluster, pod: &Value) {
 }
 
 /// Runs `meanwhile` during the reload that [`stall_next_reload`] stops.
-fn during_reload(pod: &Value, meanwhile: impl FnOnce()) {
+fn during_reload(pod: &DevNode, meanwhile: impl FnOnce()) {
     until("the reload to begin", || {
         in_prefix(pod, "braking").exists().then_some(())
     });
@@ -198,7 +198,7 @@ fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
         .ok();
     assert_eq!(
         wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN)["node"],
-        pod["id"]
+        pod.id
     );
     assert_eq!(cluster.sighup_count(&pod), reloads);
     assert!(cluster.plugins_directive(&pod).contains("golden"));
@@ -255,7 +255,7 @@ fn a_leftover_stays_while_the_pod_uses_it() {
             "excuse",
             &id,
             "--node",
-            str_field(&pod, "id"),
+            &pod.id,
             "-m",
             "it is behind",
         ])
@@ -339,10 +339,10 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
         &plugins::broken_on_poisoned_node(cluster.temp(), "golden", "1.0.0"),
         &[],
     );
-    during_reload(&pod, || freeze(&pod["agent_pid"]));
+    during_reload(&pod, || freeze(&pod.agent_pid));
     post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.sighup_count(&pod);
-    signal(&pod["agent_pid"], "CONT");
+    signal(&pod.agent_pid, "CONT");
 
     wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
     assert_eq!(cluster.sighup_count(&pod), reloads);
@@ -432,11 +432,7 @@ fn kctl_leaves_the_controllers_entities_in_a_database_alone() {
     install(&cluster);
     use_on_route(&cluster, "golden");
     let entities = || cluster.entities(&node, "golden").unwrap();
-    let url = format!(
-        "{}/plugins/{}",
-        str_field(&node, "admin"),
-        str_field(&entities()[0], "id")
-    );
+    let url = format!("{}/plugins/{}", node.admin, str_field(&entities()[0], "id"));
 
     // Tag the entity as the controller would.
     assert_eq!(

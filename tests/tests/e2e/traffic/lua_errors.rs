@@ -9,9 +9,7 @@ use std::path::Path;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{
-    attach, restart_with_settings, str_field, use_on_route, wait_until_served,
-};
+use kctl_tests::kong_nodes::{attach, restart_with_settings, use_on_route, wait_until_served};
 use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
@@ -66,8 +64,7 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
             &install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).stdout,
         )
         .ok()?;
-        (plan["steps"][FIRST_WAVE_STEP]["nodes"][0]["node"] == cluster.nodes()[2]["id"])
-            .then_some(())
+        (plan["steps"][FIRST_WAVE_STEP]["nodes"][0]["node"] == cluster.nodes()[2].id).then_some(())
     });
 
     let before = reload_counts(&cluster);
@@ -106,10 +103,9 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     // The agent sent each SIGHUP itself: one for the first install, and two for each faulty
     // release.
     let canary = &cluster.nodes()[2];
-    let log =
-        fs::read_to_string(Path::new(str_field(canary, "prefix")).join("logs/error.log")).unwrap();
+    let log = fs::read_to_string(Path::new(&canary.prefix).join("logs/error.log")).unwrap();
     let signals_from_agent = log
-        .matches(&format!("(SIGHUP) received from {},", canary["agent_pid"]))
+        .matches(&format!("(SIGHUP) received from {},", canary.agent_pid))
         .count();
     assert_eq!(
         signals_from_agent,
@@ -195,7 +191,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
 
     // Rotate one node's log. Kong keeps writing to the renamed file, where the agent must still
     // find the errors.
-    let log = Path::new(str_field(&cluster.nodes()[0], "prefix")).join("logs/error.log");
+    let log = Path::new(&cluster.nodes()[0].prefix).join("logs/error.log");
     fs::rename(&log, log.with_extension("1")).unwrap();
     fs::write(&log, "").unwrap();
     set("header=x-bad");

@@ -7,7 +7,6 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::go::{self, Mode};
-use kctl_tests::kong_nodes::str_field;
 use kctl_tests::output::assert_contains;
 use kctl_tests::{exit_code, plugins};
 use serde_json::{Value, json};
@@ -74,7 +73,7 @@ impl Gateway {
     }
 
     fn create(&self, path: &str, body: Value) {
-        let url = format!("{}{path}", str_field(&self.cluster.nodes()[0], "admin"));
+        let url = format!("{}{path}", self.cluster.nodes()[0].admin);
         let (status, response) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
         assert_eq!(status, 201, "{response}");
     }

@@ -9,7 +9,7 @@ use std::fs;
 
 use kctl_tests::cluster::{KctlOutput, request};
 use kctl_tests::container::Pod;
-use kctl_tests::kong_nodes::{restart_with_settings, str_field, wait_until_served};
+use kctl_tests::kong_nodes::{restart_with_settings, wait_until_served};
 use kctl_tests::output::assert_contains;
 use kctl_tests::{exit_code, until};
 use serde_json::json;
@@ -118,7 +118,7 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
     );
     for node in &nodes {
         let fifo = std::process::Command::new("mkfifo")
-            .arg(format!("{}/never", str_field(node, "prefix")))
+            .arg(format!("{}/never", node.prefix))
             .status();
         assert!(fifo.unwrap().success());
     }
@@ -159,7 +159,7 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     assert_eq!(
         request(
             reqwest::Method::POST,
-            &format!("{}/plugins", str_field(node, "admin")),
+            &format!("{}/plugins", node.admin),
             Some(body)
         )
         .unwrap()
@@ -255,7 +255,7 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
         fs::remove_file(cluster.temp().join(marker)).unwrap();
     }
 
-    let conf = str_field(&cluster.nodes()[0], "conf").to_owned();
+    let conf = cluster.nodes()[0].conf.clone();
     assert_contains(
         &cluster.kctl(&["doctor", "--local", "--conf", &conf]).stdout,
         "WORKERS_CRASH",

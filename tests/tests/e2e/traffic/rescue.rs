@@ -13,8 +13,7 @@ use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header};
 use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::{exit_code, plugins, until};
-use serde_json::Value;
+use kctl_tests::{DevNode, exit_code, plugins, until};
 
 use super::{LiveRoute, PLUGIN, access_phase, find_problem, install};
 
@@ -41,7 +40,7 @@ fn send_traffic_until_errors(cluster: &Cluster) -> Clients {
     clients
 }
 
-fn served_version(node: &Value) -> String {
+fn served_version(node: &DevNode) -> String {
     proxy_header(node, "/r", "x-tried").unwrap_or_default()
 }
 
@@ -62,7 +61,7 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
         ])
         .ok();
     cluster.kctl(&["node", "hold", "kong-1"]).ok();
-    kill(&nodes[1]["agent_pid"]);
+    kill(&nodes[1].agent_pid);
     let _clients = send_traffic_until_errors(cluster);
 
     // The undo ignores the window, and skips ("excuses") the two nodes. So its result is partial.

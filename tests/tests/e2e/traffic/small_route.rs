@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, get};
-use kctl_tests::kong_nodes::{create_entity, restart_with_settings, str_field};
+use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::output::assert_contains;
 use kctl_tests::until;
 use serde_json::json;
@@ -47,7 +47,7 @@ fn start_cluster(nodes: usize) -> LiveRoute {
         json!({"name": "big", "paths": ["/big"]}),
     );
     for node in cluster.nodes() {
-        let url = format!("{}/big", str_field(&node, "proxy"));
+        let url = format!("{}/big", node.proxy);
         until("the big route", || (get(&url).ok()?.0 == 200).then_some(()));
     }
     route
@@ -58,7 +58,7 @@ fn start_cluster(nodes: usize) -> LiveRoute {
 fn start_big_route(cluster: &Cluster) -> impl Sized {
     let nodes = cluster.nodes();
     let copiers = Vec::from_iter(nodes.iter().map(|node| {
-        let log = Path::new(str_field(node, "prefix")).join("logs/access.log");
+        let log = Path::new(&node.prefix).join("logs/access.log");
         let (keep_running, stopped) = mpsc::channel();
         thread::spawn(move || copy_big_requests(&log, &stopped));
         keep_running

@@ -59,7 +59,7 @@ impl Upgrade {
 
     fn replace_agent(&mut self, id: &str) {
         let node = self.cluster.node(id);
-        stop(&node["agent_pid"]);
+        stop(&node.agent_pid);
         self.new_processes.push(Daemon::agent(&agent_config(&node)));
         until("the new agent", || {
             (self.cluster.json(&["node", "get", id])["agent_version"] == env!("CARGO_PKG_VERSION"))

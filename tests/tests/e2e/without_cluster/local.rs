@@ -17,7 +17,7 @@ use kctl_tests::kong_nodes::{
 use kctl_tests::local_kong::{LocalKong, listening_ports, path_with_kong};
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{signal, stop};
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::Value;
 
 const RESPONDS_200: &str = "function Handler:access() return kong.response.exit(200) end";
@@ -111,7 +111,7 @@ fn revisions(local_kong: &LocalKong) -> Vec<Value> {
 #[test]
 fn install_rollback_removal_and_undo_each_take_one_command() {
     let local_kong = LocalKong::start();
-    let conf = fs::read_to_string(str_field(&local_kong.node, "conf")).unwrap();
+    let conf = fs::read_to_string(&local_kong.node.conf).unwrap();
     let output = local_kong.install(&plugins::with_code(
         local_kong.temp(),
         "moody",
@@ -158,10 +158,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         stdout.contains("undo: kctl plugin undo moody --local\n"),
         "{stdout}"
     );
-    assert_eq!(
-        fs::read_to_string(str_field(&local_kong.node, "conf")).unwrap(),
-        conf
-    );
+    assert_eq!(fs::read_to_string(&local_kong.node.conf).unwrap(), conf);
     assert_eq!(local_kong.json(&["plugin", "list"]), serde_json::json!([]));
 
     local_kong.kctl(&["plugin", "undo", "moody"]).ok();
@@ -287,8 +284,8 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
 fn drift_is_repaired_only_by_a_command_that_changes_something() {
     let local_kong = LocalKong::start();
     let source = plugins::working(local_kong.temp(), "moody", "1.0.0");
-    let conf = str_field(&local_kong.node, "conf");
-    let prefix = str_field(&local_kong.node, "prefix");
+    let conf = &local_kong.node.conf;
+    let prefix = &local_kong.node.prefix;
     let original = fs::read(conf).unwrap();
     local_kong.install(&source).ok();
 
@@ -379,18 +376,14 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
         ])
         .ok();
     let local_kong = LocalKong::from_cluster(cluster);
-    let list = |node: &Value, directory: &std::path::Path| {
-        let mut command = local_kong.cluster.command(&[
-            "plugin",
-            "list",
-            "--local",
-            "--conf",
-            str_field(node, "conf"),
-        ]);
+    let list = |node: &DevNode, directory: &std::path::Path| {
+        let mut command = local_kong
+            .cluster
+            .command(&["plugin", "list", "--local", "--conf", &node.conf]);
         KctlOutput::from(
             command
                 .env("KCTL_LOCAL_DIR", directory)
-                .env("PATH", path_with_kong(node))
+                .env("PATH", path_with_kong(&node.kong))
                 .output()
                 .unwrap(),
         )
@@ -398,7 +391,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 
     // A node of a cluster is rejected, even while its agent is stopped.
     list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
-    stop(&cluster_node["agent_pid"]);
+    stop(&cluster_node.agent_pid);
     list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
 
     // A Kong cannot have a second state directory, and a directory cannot serve a second Kong.
@@ -423,7 +416,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 #[test]
 fn migrations_are_finished_before_the_command_ends() {
     let local_kong = LocalKong::start();
-    let conf = str_field(&local_kong.node, "conf");
+    let conf = &local_kong.node.conf;
     local_kong
         .install(&plugins::with_migrations(
             local_kong.temp(),

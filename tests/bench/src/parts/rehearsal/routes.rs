@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{create_entity, run_kong, str_field};
+use kctl_tests::kong_nodes::{create_entity, run_kong};
 use serde_json::{Value, json};
 
 use super::NAME;
@@ -47,7 +47,7 @@ pub fn import(cluster: &Cluster, numbers: Range<usize>, build: fn(usize) -> Valu
     fs::write(&file, document.to_string()).unwrap();
 
     let node = &cluster.nodes()[0];
-    let conf = str_field(node, "conf");
+    let conf = &node.conf;
     let output = run_kong(
         node,
         &["config", "db_import", file.to_str().unwrap(), "-c", conf],

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use kctl_tests::DevNode;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::daemon::free_addresses;
 use kctl_tests::kong_nodes::{run_kong, stop_kong};
 use kctl_tests::local_kong::path_with_kong;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::harness::figures::median;
 use crate::harness::report::{Report, Target};
@@ -28,7 +29,11 @@ pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     let mut starts = Vec::new();
     for round in 0..=rounds {
         let prefix = temp.path().join(round.to_string());
-        let node = json!({"kong": kong, "prefix": prefix});
+        let node = DevNode {
+            kong: kong.display().to_string(),
+            prefix: prefix.display().to_string(),
+            ..DevNode::default()
+        };
         trials.push(time_trial(&node, &source));
         starts.push(time_start(&node, &prefix, &source));
     }
@@ -44,12 +49,12 @@ pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     );
 }
 
-fn time_trial(node: &Value, source: &Path) -> f64 {
+fn time_trial(node: &DevNode, source: &Path) -> f64 {
     let mut command = Command::new(kctl_binary());
     command
         .args(["plugin", "try", "-o", "json"])
         .arg(source)
-        .env("PATH", path_with_kong(node));
+        .env("PATH", path_with_kong(&node.kong));
     time_after_rest(|| {
         let output = KctlOutput::from(command.output().unwrap());
         assert_eq!(output.code, 0, "{output:?}");
@@ -58,7 +63,7 @@ fn time_trial(node: &Value, source: &Path) -> f64 {
     })
 }
 
-fn time_start(node: &Value, prefix: &Path, source: &Path) -> f64 {
+fn time_start(node: &DevNode, prefix: &Path, source: &Path) -> f64 {
     let conf = prefix.with_extension("conf");
     let text = format!(
         "prefix = {}\n\

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kctl_tests::DevNode;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::{run_kong, str_field};
+use kctl_tests::kong_nodes::run_kong;
 use kctl_tests::process::{signal, stop};
-use serde_json::Value;
 
 use crate::harness::node::{Workers, master_pid};
 
@@ -20,13 +20,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct ByHand {
     cluster: Cluster,
-    nodes: Vec<Value>,
+    nodes: Vec<DevNode>,
 }
 
 impl ByHand {
     pub fn new(cluster: Cluster) -> Self {
         let nodes = cluster.nodes();
-        nodes.iter().for_each(|node| stop(&node["agent_pid"]));
+        nodes.iter().for_each(|node| stop(&node.agent_pid));
         Self { cluster, nodes }
     }
 
@@ -34,9 +34,9 @@ impl ByHand {
     /// waits for the new version.
     pub fn install(&self, source: &Path, name: &str, version: &str) {
         for node in &self.nodes {
-            let conf = str_field(node, "conf");
-            let prefix = str_field(node, "prefix");
-            let plugin_dir = self.cluster.temp().join(str_field(node, "id"));
+            let conf = &node.conf;
+            let prefix = &node.prefix;
+            let plugin_dir = self.cluster.temp().join(&node.id);
             let copy_status = Command::new("cp")
                 .arg("-rT")
                 .arg(source)
@@ -62,16 +62,16 @@ impl ByHand {
 }
 
 /// Sends SIGHUP to one node, and waits for its new workers.
-pub fn reload_by_signal(cluster: &Cluster, node: &Value, name: &str, version: &str) {
-    let master = master_pid(Path::new(str_field(node, "prefix"))).unwrap();
+pub fn reload_by_signal(cluster: &Cluster, node: &DevNode, name: &str, version: &str) {
+    let master = master_pid(Path::new(&node.prefix)).unwrap();
     reload(cluster, node, name, version, || {
         signal(&master.into(), "HUP")
     });
 }
 
 /// Calls `trigger`, then waits until all workers are new and the Admin API names `version`.
-fn reload(cluster: &Cluster, node: &Value, name: &str, version: &str, trigger: impl FnOnce()) {
-    let prefix = Path::new(str_field(node, "prefix"));
+fn reload(cluster: &Cluster, node: &DevNode, name: &str, version: &str, trigger: impl FnOnce()) {
+    let prefix = Path::new(&node.prefix);
     let old_workers = Workers::of(prefix).serving;
     trigger();
 

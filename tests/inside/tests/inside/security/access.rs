@@ -489,8 +489,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
 
     // During a rotation the agent trusts two authorities.
     let is_renewed = || {
-        let file =
-            Path::new(cluster.nodes()[0]["agent_dir"].as_str().unwrap()).join("certificates");
+        let file = Path::new(&cluster.nodes()[0].agent_dir).join("certificates");
         Material::load(&file)
             .unwrap()
             .unwrap()
@@ -522,7 +521,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
 /// The authority changes while a plugin is rolled out, and the leader is killed.
 fn rotate_authority_during_install(cluster: &Cluster) {
     let source = plugins::working(cluster.temp(), "rotated", "1.0.0");
-    let node_id = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
+    let node_id = cluster.nodes().remove(0).id.clone();
     cluster
         .kctl(&["node", "hold", &node_id, "-m", "a new authority"])
         .ok();

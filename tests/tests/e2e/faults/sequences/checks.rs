@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kctl_shared::suggestion::find_commands;
+use kctl_tests::DevNode;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::go::NAME;
 use kctl_tests::wait::within;
@@ -32,7 +33,7 @@ pub struct Answer {
     header: Option<String>,
 }
 
-fn send_request(node: &Value, route: Route, key: &str) -> Answer {
+fn send_request(node: &DevNode, route: Route, key: &str) -> Answer {
     let (_, head) = send(
         node,
         route.as_str(),
@@ -94,7 +95,7 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
                 if answer != expected {
                     return Some(format!(
                         "{} /{route} with {key}: {answer:?}, not {expected:?}",
-                        node["id"]
+                        node.id
                     ));
                 }
             }

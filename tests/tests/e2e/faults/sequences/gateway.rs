@@ -7,10 +7,10 @@ use std::fs;
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::packaged::{Master, PackagedNode, can_switch_users};
-use kctl_tests::until;
+use kctl_tests::{DevNode, until};
 use serde_json::{Value, json};
 
 use super::model::Route;
@@ -22,6 +22,7 @@ use crate::kong_setups::hybrid::{make_control_plane, make_data_plane, wait_for_d
 const READ_TIMEOUT_MS: u64 = 3_600_000;
 const LOG_LINES: usize = 40;
 
+#[expect(clippy::large_enum_variant, reason = "a test has only one")]
 enum Kongs {
     Cluster(Cluster),
     /// One Kong without an agent, for `--local`.
@@ -34,7 +35,7 @@ pub struct Gateway {
     packaged: Vec<PackagedNode>,
     kongs: Kongs,
     /// Each node's entry in the cluster's `dev.json`. The first node always has an Admin API.
-    pub nodes: Vec<Value>,
+    pub nodes: Vec<DevNode>,
 }
 
 impl Gateway {
@@ -93,7 +94,7 @@ impl Gateway {
 
     /// Gives the nodes the users and file owners that Kong's package sets up.
     fn convert_to_packaged(&mut self, master: Master) {
-        let convert = |node| PackagedNode::convert(self.cluster(), str_field(node, "id"), master);
+        let convert = |node: &DevNode| PackagedNode::convert(self.cluster(), &node.id, master);
         self.packaged = self.nodes.iter().map(convert).collect();
         self.nodes = self
             .packaged
@@ -113,7 +114,7 @@ impl Gateway {
     }
 
     /// The nodes that serve clients. In hybrid mode, the first node is Kong's control plane.
-    pub fn proxies(&self) -> &[Value] {
+    pub fn proxies(&self) -> &[DevNode] {
         if self.setup.store == Store::Hybrid {
             &self.nodes[1..]
         } else {
@@ -143,7 +144,7 @@ impl Gateway {
 
     fn wait_until_ready(&self) {
         for node in self.proxies() {
-            let url = format!("{}/{}", str_field(node, "proxy"), websockets::ROUTE);
+            let url = format!("{}/{}", node.proxy, websockets::ROUTE);
             // Many answers in a row, because each may come from another worker.
             until("all workers to have the routes", || {
                 (0..10)
@@ -171,7 +172,7 @@ impl Gateway {
         logs.extend(
             self.nodes
                 .iter()
-                .map(|node| Path::new(str_field(node, "prefix")).join("logs/error.log")),
+                .map(|node| Path::new(&node.prefix).join("logs/error.log")),
         );
         for log in logs {
             let content = fs::read_to_string(&log).unwrap_or_default();
@@ -186,7 +187,7 @@ impl Gateway {
 }
 
 /// Restarts the node's Kong with the settings that the setup needs.
-fn configure(node: &Value, setup: Setup) {
+fn configure(node: &DevNode, setup: Setup) {
     // Two setups need a single worker. With websockets, one connection must keep all workers from
     // before a reload alive. With Go, Kong 3.4 can give the plugin the wrong configuration if it
     // has several workers.
@@ -198,7 +199,7 @@ fn configure(node: &Value, setup: Setup) {
         ("db_update_frequency", "0.5"),
         ("worker_state_update_frequency", "0.5"),
     ];
-    let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+    let file = Path::new(&node.conf).with_file_name("kong.yml");
     if setup.store == Store::DbLess {
         let mut content = format!(
             "_format_version: '3.0'\nservices:\n- {}\nroutes:\n",
@@ -236,8 +237,8 @@ fn routes(setup: Setup) -> impl Iterator<Item = Value> {
 }
 
 /// Creates an entity through the node's Admin API.
-pub fn create(node: &Value, path: &str, body: Value) {
-    let url = format!("{}{path}", str_field(node, "admin"));
+pub fn create(node: &DevNode, path: &str, body: Value) {
+    let url = format!("{}{path}", node.admin);
     let (status, answer) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
     assert_eq!(status, 201, "{path}: {answer}");
 }

@@ -6,9 +6,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::LazyLock;
 use std::thread;
 
-use kctl_tests::kong_nodes::str_field;
+use kctl_tests::DevNode;
 use kctl_tests::wait::deadline;
-use serde_json::Value;
 
 /// The route of the websockets. The plugin does not run on it.
 pub const ROUTE: &str = "socket";
@@ -44,9 +43,8 @@ fn read_head(stream: &TcpStream) -> io::Result<String> {
 }
 
 /// Sends a request through the node's proxy. Returns the connection, and the head of the answer.
-pub fn send(node: &Value, route: &str, headers: &str) -> (TcpStream, String) {
-    let mut stream =
-        TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).unwrap();
+pub fn send(node: &DevNode, route: &str, headers: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(node.proxy.trim_start_matches("http://")).unwrap();
     stream.set_read_timeout(Some(deadline())).unwrap();
     stream
         .write_all(format!("GET /{route} HTTP/1.1\r\nHost: kong\r\n{headers}\r\n").as_bytes())
@@ -58,7 +56,7 @@ pub fn send(node: &Value, route: &str, headers: &str) -> (TcpStream, String) {
 pub struct Websocket(TcpStream);
 
 impl Websocket {
-    pub fn open(node: &Value) -> Self {
+    pub fn open(node: &DevNode) -> Self {
         let (stream, head) = send(node, ROUTE, UPGRADE);
         assert!(
             head.starts_with("http/1.1 101"),

@@ -14,10 +14,10 @@ use kctl_tests::cluster::KctlOutput;
 use kctl_tests::go::{
     self, EXPECTED_STATUSES, Mode, NAME, guard_route, probe_statuses, processes, wait_until_guarded,
 };
-use kctl_tests::kong_nodes::{stop_kong, str_field};
+use kctl_tests::kong_nodes::stop_kong;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::process::kill;
-use kctl_tests::{plugins, skip, until};
+use kctl_tests::{DevNode, plugins, skip, until};
 use procfs::process::Process;
 use serde_json::Value;
 
@@ -92,19 +92,10 @@ impl Unit {
         shell.output().unwrap().into()
     }
 
-    fn start_kong(&self, node: &Value) {
-        let start = [
-            "start",
-            "-c",
-            str_field(node, "conf"),
-            "-p",
-            str_field(node, "prefix"),
-        ];
-        self.run(
-            NO_WRAPPER,
-            Command::new(str_field(node, "kong")).args(start),
-        )
-        .ok();
+    fn start_kong(&self, node: &DevNode) {
+        let start = ["start", "-c", &node.conf, "-p", &node.prefix];
+        self.run(NO_WRAPPER, Command::new(&node.kong).args(start))
+            .ok();
     }
 
     /// Kills all processes of the unit, as systemd would.
@@ -248,7 +239,7 @@ fn the_server_outlives_the_unit_of_the_agent() {
     let node = &nodes[0];
     stop_kong(node);
     kong_unit.start_kong(node);
-    agent_unit.add(&node["agent_pid"]);
+    agent_unit.add(&node.agent_pid);
     cluster
         .install(&plugins::working(cluster.temp(), "hello", "1.0.0"))
         .ok();

@@ -10,11 +10,10 @@ use kctl_tests::go::{
     EXPECTED_STATUSES, Mode, NAME, probe_statuses, processes, wait_until_guarded,
     wrong_statuses_during,
 };
-use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
+use kctl_tests::kong_nodes::{run_kong, stop_kong};
 use kctl_tests::output::wait_for_status;
 use kctl_tests::process::{kill, wait_for_exit};
-use kctl_tests::until;
-use serde_json::Value;
+use kctl_tests::{DevNode, until};
 
 use super::{
     KEEPER, NEWEST_KONG, ServerPids, conf, files, install, lua_dir, start_guarded_cluster,
@@ -116,8 +115,8 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     // The server does not need the agent.
     let server = wait_for_single_server(node).server;
     let affected_nodes = wrong_statuses_during(&nodes, || {
-        kill(&node["agent_pid"]);
-        wait_for_exit(&node["agent_pid"]);
+        kill(&node.agent_pid);
+        wait_for_exit(&node.agent_pid);
         wait_until_guarded(&nodes);
     });
     assert_eq!(affected_nodes, [].into());
@@ -139,23 +138,14 @@ fn after_a_reboot_without_an_agent_the_first_request_is_checked() {
 
     // Simulate a reboot: end every process of the node.
     let ServerPids { server, keeper } = wait_for_single_server(node);
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     stop_kong(node);
     for pid in [keeper, server].map(Into::into) {
         kill(&pid);
         wait_for_exit(&pid);
     }
 
-    let kong_output = run_kong(
-        node,
-        &[
-            "start",
-            "-c",
-            str_field(node, "conf"),
-            "-p",
-            str_field(node, "prefix"),
-        ],
-    );
+    let kong_output = run_kong(node, &["start", "-c", &node.conf, "-p", &node.prefix]);
     assert_eq!(probe_statuses(node), EXPECTED_STATUSES, "{kong_output}");
 
     // The server inherited none of Kong's ports: with Kong stopped, nothing answers (status 0).
@@ -179,7 +169,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
         .lines()
         .filter(|line| !line.contains("_socket"));
     fs::write(
-        str_field(node, "conf"),
+        &node.conf,
         remaining_lines
             .map(|line| format!("{line}\n"))
             .collect::<String>(),
@@ -217,7 +207,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
 }
 
 /// A log of 5 MiB is rotated, and 1 MiB of it is kept.
-fn assert_log_is_rotated(node: &Value) {
+fn assert_log_is_rotated(node: &DevNode) {
     let log = files(lua_dir(node))
         .into_iter()
         .find(|file| file.ends_with("output.log"))

@@ -17,8 +17,7 @@ use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::stop;
-use kctl_tests::until;
-use serde_json::Value;
+use kctl_tests::{DevNode, until};
 
 use super::{
     NEWEST_KONG, assert_no_trace, assert_nothing_runs, conf, install, start_cluster,
@@ -30,12 +29,12 @@ pub(super) fn read_environment(pid: u32) -> String {
 }
 
 /// Lets Kong itself run version 0.9.0 on the guarded route.
-fn set_up_by_hand(cluster: &Cluster, node: &Value) {
+fn set_up_by_hand(cluster: &Cluster, node: &DevNode) {
     set_up_by_hand_with(cluster, node, "", "");
 }
 
 /// Both commands get the `variables`, and the server gets the `args`.
-pub(super) fn set_up_by_hand_with(cluster: &Cluster, node: &Value, variables: &str, args: &str) {
+pub(super) fn set_up_by_hand_with(cluster: &Cluster, node: &DevNode, variables: &str, args: &str) {
     let program = go::build(cluster.temp(), "0.9.0", Mode::Good);
     let home = program.parent().unwrap();
     fs::set_permissions(home, fs::Permissions::from_mode(0o777)).unwrap();

@@ -16,12 +16,12 @@ use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::go::{
     self, EXPECTED_STATUSES, Mode, NAME, guard_route, probe_statuses, processes, wait_until_guarded,
 };
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{State, freeze, signal, state, wait_for_exit};
 use kctl_tests::wait::deadline;
-use kctl_tests::{plugins, until};
+use kctl_tests::{DevNode, plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -32,9 +32,8 @@ use super::{NEWEST_KONG, conf, install, lua_dir, start_guarded_cluster, wait_for
 struct SlowRequest(TcpStream);
 
 impl SlowRequest {
-    fn begin(node: &Value, route: &str, key: &str) -> Self {
-        let mut stream =
-            TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).unwrap();
+    fn begin(node: &DevNode, route: &str, key: &str) -> Self {
+        let mut stream = TcpStream::connect(node.proxy.trim_start_matches("http://")).unwrap();
         stream.set_read_timeout(Some(deadline())).unwrap();
         write!(
             stream,
@@ -44,7 +43,7 @@ impl SlowRequest {
         Self(stream)
     }
 
-    fn without_key(node: &Value) -> Self {
+    fn without_key(node: &DevNode) -> Self {
         // Send complete requests first. On Kong 3.4, a worker that has never served a request
         // would exit in the middle of this one after the reload.
         wait_until_guarded(std::slice::from_ref(node));
@@ -62,7 +61,7 @@ impl SlowRequest {
 
 /// Checks that `reload` gives the new workers a new server, while the old workers keep the former
 /// one. Returns the pid of the former server.
-fn assert_reload_gets_new_server(node: &Value, dir: &Path, reload: impl FnOnce()) -> Value {
+fn assert_reload_gets_new_server(node: &DevNode, dir: &Path, reload: impl FnOnce()) -> Value {
     let former_server = until("one server", || match processes(dir, NAME)[..] {
         [pid] => Some(Value::from(pid)),
         _ => None,
@@ -97,22 +96,15 @@ fn start_guarded_local_kong() -> Option<LocalKong> {
 }
 
 /// Lists a missing plugin in kong.conf, so that `doctor --fix` removes it and reloads Kong.
-fn fix_with_doctor(cluster: &Cluster, node: &Value) {
+fn fix_with_doctor(cluster: &Cluster, node: &DevNode) {
     fs::write(
-        str_field(node, "conf"),
+        &node.conf,
         conf(node).replace("bundled,", "bundled,absent,"),
     )
     .unwrap();
     cluster
         .kctl(&[
-            "doctor",
-            "--local",
-            "--fix",
-            "--yes",
-            "--conf",
-            str_field(node, "conf"),
-            "--kong",
-            str_field(node, "kong"),
+            "doctor", "--local", "--fix", "--yes", "--conf", &node.conf, "--kong", &node.kong,
         ])
         .ok();
 }
@@ -283,12 +275,8 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
                 json!({"name": "request-termination", "config": {"status_code": 200}}),
             ),
         ] {
-            let (status, answer) = request(
-                Method::POST,
-                &format!("{}/{path}", str_field(node, "admin")),
-                Some(body),
-            )
-            .unwrap();
+            let (status, answer) =
+                request(Method::POST, &format!("{}/{path}", node.admin), Some(body)).unwrap();
             assert_eq!(status, 201, "{answer}");
         }
     };

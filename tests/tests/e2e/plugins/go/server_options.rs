@@ -4,16 +4,15 @@ use std::fs;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::output::assert_contains;
-use kctl_tests::until;
-use serde_json::Value;
+use kctl_tests::{DevNode, until};
 
 use super::node_setups::{install_with_replace, read_environment, set_up_by_hand_with};
 use super::{NEWEST_KONG, conf, install, start_cluster, wait_for_single_server};
 
 /// The arguments after `-kong-prefix DIRECTORY`.
-fn read_args(node: &Value) -> Vec<String> {
+fn read_args(node: &DevNode) -> Vec<String> {
     let pid = wait_for_single_server(node).server;
     let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     line.split_terminator('\0')
@@ -22,9 +21,9 @@ fn read_args(node: &Value) -> Vec<String> {
         .collect()
 }
 
-fn wait_until_args_are_reported(cluster: &Cluster, node: &Value) {
+fn wait_until_args_are_reported(cluster: &Cluster, node: &DevNode) {
     until("the server's arguments", || {
-        let view = cluster.json(&["node", "get", str_field(node, "id")]);
+        let view = cluster.json(&["node", "get", &node.id]);
         view["found"][0]["server"]["args"].get(0).map(drop)
     });
 }

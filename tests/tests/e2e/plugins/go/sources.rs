@@ -59,10 +59,9 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
     let dump = r#"{"Plugins": [{"Name": "my-auth", "Version": "1.0.0", "Priority": 1, "Schema": {"name": "my-auth",
         "fields": [{"config": {"type": "record", "fields": [{"other": {"type": "string"}}]}}]}}]}"#;
     fs::write(sources.join(DUMP_FILE), dump).unwrap();
-    cluster.install(&sources).fails_with(&format!(
-        "node {} needs an executable for",
-        str_field(node, "id")
-    ));
+    cluster
+        .install(&sources)
+        .fails_with(&format!("node {} needs an executable for", node.id));
 
     // An executable that can run must agree with the saved dump.
     fs::copy(&native_executable, sources.join(NAME)).unwrap();
@@ -168,7 +167,7 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
         .into_iter()
         .map(|member| member["pid"].clone());
     let pids: Vec<Value> = members
-        .chain([cluster.nodes()[0]["agent_pid"].clone()])
+        .chain([cluster.nodes()[0].agent_pid.clone()])
         .collect();
     let before: Vec<u64> = pids.iter().map(peak_memory_mib).collect();
 

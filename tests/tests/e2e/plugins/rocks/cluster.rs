@@ -113,7 +113,7 @@ fn enable_guard(cluster: &Cluster) {
         ("services/s/routes", json!({"paths": ["/"]})),
         ("plugins", json!({"name": "guard"})),
     ] {
-        let url = format!("{}/{path}", cluster.nodes()[0]["admin"].as_str().unwrap());
+        let url = format!("{}/{path}", cluster.nodes()[0].admin);
         assert_eq!(
             request(reqwest::Method::POST, &url, Some(body)).unwrap().0,
             201

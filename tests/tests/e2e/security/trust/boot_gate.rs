@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::os::unix::net::UnixListener;
+use std::path::Path;
 
 use kctl_tests::packaged::{KEY_GROUP, KONG_ACCOUNT, Master, write_with_mode};
 
@@ -28,7 +29,7 @@ fn stopped_site(master: Master) -> Option<Site> {
 
 /// Deletes the agent's record of how the last master ran.
 fn forget_master(site: &Site) {
-    let _ = fs::remove_file(site.kong.path("agent_dir").join("master.json"));
+    let _ = fs::remove_file(Path::new(&site.kong.node.agent_dir).join("master.json"));
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn run_gate_with_unit(site: &Site, state: &str) {
          AmbientCapabilities=cap_net_bind_service\n\
          Environment=REGION=north\n\
          ExecStart={{ argv[]=nginx -p {} ; }}",
-        site.kong.path("prefix").display()
+        site.kong.node.prefix
     );
     let script = format!("#!/bin/sh\necho '{unit}'\n");
     write_with_mode(&site.path("systemd/systemctl"), &script, 0o755);
@@ -142,7 +143,7 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
     // Damage to kctl's own files only causes a warning.
     for (file, code) in [
         (
-            &site.kong.path("agent_dir").join("ledger"),
+            &Path::new(&site.kong.node.agent_dir).join("ledger"),
             "LEDGER_CORRUPT",
         ),
         (&site.kong.config, "CONFIG_INVALID"),

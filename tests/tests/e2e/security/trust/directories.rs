@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::go::{self, Mode};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::packaged::{Master, can_switch_users, chown_to_kong, write_with_mode};
 use kctl_tests::process::kill;
@@ -29,7 +29,7 @@ fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
     if !go::can_build() {
         return None;
     }
-    let proxy = str_field(&site.kong.node, "proxy").trim_start_matches("http://");
+    let proxy = site.kong.node.proxy.trim_start_matches("http://");
     restart_with_settings(
         &site.kong.node,
         &[
@@ -49,7 +49,7 @@ fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
 
     // Each server has a directory below `run`, which contains its keeper.
     let server_dir = until("one server", || {
-        let mut server_dirs = fs::read_dir(site.kong.path("lua_dir").join("run")).unwrap();
+        let mut server_dirs = fs::read_dir(Path::new(&site.kong.node.lua_dir).join("run")).unwrap();
         let first = server_dirs.next()?;
         server_dirs.next().is_none().then_some(first)
     });
@@ -65,7 +65,7 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
 
     // Kong's user gets the directory, and the keeper is replaced by a script that root must not
     // run.
-    let former_dir = site.kong.path("lua_dir");
+    let former_dir = PathBuf::from(&site.kong.node.lua_dir);
     fs::remove_file(&keeper).unwrap();
     write_with_mode(
         &keeper,
@@ -87,7 +87,7 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
                 .then_some(())
         });
         site.install("2.0.0").ok();
-        let conf = fs::read_to_string(site.kong.path("conf")).unwrap();
+        let conf = fs::read_to_string(&site.kong.node.conf).unwrap();
         assert!(!conf.contains(former_dir.to_str().unwrap()));
         site.cluster
             .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"])
@@ -120,7 +120,7 @@ fn an_outdated_keeper_is_replaced_while_its_server_keeps_running() {
         .write_all(b"another build")
         .unwrap();
     fs::rename(older_build, &keeper).unwrap();
-    let lua_dir = site.kong.path("lua_dir");
+    let lua_dir = PathBuf::from(&site.kong.node.lua_dir);
     let servers = go::processes(&lua_dir, go::NAME);
     let keepers = go::processes(&lua_dir, KEEPER);
 

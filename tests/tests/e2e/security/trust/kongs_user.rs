@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::output::assert_contains;
 use kctl_tests::packaged::{Master, chown_to_kong, kong_user_id, write_with_mode};
 use kctl_tests::{plugins, until};
@@ -26,7 +26,7 @@ const LOG_FILE_ARGUMENTS: &str =
 fn start_unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)>) -> Option<Site> {
     let mut site = Site::without_agent(Master::KongsUser)?;
     let extra_settings = settings(&site);
-    let proxy = str_field(&site.kong.node, "proxy").trim_start_matches("http://");
+    let proxy = site.kong.node.proxy.trim_start_matches("http://");
     let mut lines = vec![
         ("proxy_listen", proxy),
         ("ssl_cert", ""),
@@ -218,7 +218,7 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
     site.before_each_command(LOG_FILE_ARGUMENTS);
 
     // Three files of root, to which Kong's user will link kong.conf.
-    let conf = fs::read_to_string(site.kong.path("conf")).unwrap();
+    let conf = fs::read_to_string(&site.kong.node.conf).unwrap();
     let private_text = format!("{conf}# {ROOT_SECRET}\n");
     write_with_mode(&site.path("closed.conf"), &private_text, 0o600);
     write_with_mode(&site.path("open.conf"), &conf, 0o644);
@@ -236,13 +236,7 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
     site.kong.stop_agent();
 
     site.kong.run_as_kong("ln -sf ../other.conf etc/kong.conf");
-    let edit = [
-        "conf",
-        "add",
-        PLUGIN,
-        "--conf",
-        str_field(&site.kong.node, "conf"),
-    ];
+    let edit = ["conf", "add", PLUGIN, "--conf", &site.kong.node.conf];
     site.cluster.kctl(&edit).fails_with("CONF_OWNER");
 
     for (file, content) in [

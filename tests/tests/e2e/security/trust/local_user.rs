@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use kctl_tests::cluster::{get, request};
 use kctl_tests::hosts::HostProcess;
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::packaged::{Master, UNRELATED_UID, can_switch_users, shell_as, write_with_mode};
 use kctl_tests::{plugins, until};
@@ -50,7 +50,7 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         return;
     };
     site.kong.shut_down();
-    let prefix = str_field(&site.kong.node, "prefix");
+    let prefix = &site.kong.node.prefix;
 
     // Two processes with a master's title: one of another user, and one in another mount namespace.
     let fake_master = format!(
@@ -186,7 +186,8 @@ fn locks_of_another_user_do_not_stop_the_agent() {
     let Some(mut site) = Site::without_agent(Master::Root) else {
         return;
     };
-    let _locks = ["prefix", "lua_dir"].map(|key| lock_as_other_user(&site.kong.path(key)));
+    let _locks = [&site.kong.node.prefix, &site.kong.node.lua_dir]
+        .map(|dir| lock_as_other_user(Path::new(dir)));
     site.kong.start_agent();
     site.install("1.0.0").ok();
 
@@ -196,7 +197,7 @@ fn locks_of_another_user_do_not_stop_the_agent() {
     fs::write(
         &other,
         config.replace(
-            str_field(&site.kong.node, "agent_dir"),
+            &site.kong.node.agent_dir,
             site.path("other").to_str().unwrap(),
         ),
     )
@@ -210,7 +211,7 @@ fn locks_of_another_user_do_not_stop_a_local_command() {
         return;
     }
     let local_kong = LocalKong::start();
-    let _prefix_lock = lock_as_other_user(Path::new(str_field(&local_kong.node, "prefix")));
+    let _prefix_lock = lock_as_other_user(Path::new(&local_kong.node.prefix));
     local_kong
         .install(&plugins::working(local_kong.temp(), PLUGIN, "1.0.0"))
         .ok();

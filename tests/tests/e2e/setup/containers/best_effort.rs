@@ -181,7 +181,7 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
 
     // Under another name the node has no saved desired state, but still uses the intact files.
     pod.set_variable("KCTL_NODE", "successor");
-    pod.node["id"] = "successor".into();
+    pod.node.id = "successor".into();
     let _container = start_kong(&pod);
     assert!(has_loaded(&pod, "moody"));
     assert!(!has_loaded(&pod, "second"));

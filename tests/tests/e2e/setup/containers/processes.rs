@@ -12,7 +12,6 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::container::Pod;
-use kctl_tests::kong_nodes::str_field;
 use kctl_tests::process::{freeze, kill, signal, wait_for_exit};
 use kctl_tests::{plugins, until};
 use serde_json::json;
@@ -144,7 +143,7 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
 fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     let cluster = start_with_plugin_in_use();
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
-    let admin = str_field(&cluster.nodes()[0], "admin").to_owned();
+    let admin = cluster.nodes()[0].admin.clone();
     let service =
         json!({"name": "slow", "url": format!("http://{}", upstream.local_addr().unwrap())});
     for (path, body) in [
@@ -183,8 +182,7 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     cluster.wait_for_reason(operation.trim(), "BAKING");
 
     // An open request keeps Kong draining after the signal.
-    let mut client =
-        TcpStream::connect(str_field(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
+    let mut client = TcpStream::connect(pod.node.proxy.trim_start_matches("http://")).unwrap();
     client
         .write_all(b"GET /slow HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
         .unwrap();

@@ -3,9 +3,9 @@
 use std::net::TcpListener;
 
 use kctl_tests::cluster::{Cluster, get};
-use kctl_tests::kong_nodes::{restart_with_settings, str_field};
-use kctl_tests::until;
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::web::block_on;
+use kctl_tests::{DevNode, until};
 use serde_json::{Value, json};
 
 /// Starts nodes that have neither a database nor a declarative file, and an Admin API with TLS
@@ -41,12 +41,12 @@ pub fn start_pods(count: usize, extra_settings: &[(&str, &str)]) -> Cluster {
     cluster
 }
 
-pub fn admin_address(pod: &Value) -> &str {
-    str_field(pod, "admin").trim_start_matches("http://")
+pub fn admin_address(pod: &DevNode) -> &str {
+    pod.admin.trim_start_matches("http://")
 }
 
 /// The chart's `admin_listen`: TLS on IPv4, and on IPv6 if this machine has it.
-pub fn admin_listen(pod: &Value) -> String {
+pub fn admin_listen(pod: &DevNode) -> String {
     let address = admin_address(pod);
     let ipv4 = format!("{address} http2 ssl");
     if TcpListener::bind("[::1]:0").is_err() {
@@ -82,7 +82,7 @@ fn tags(kind: &str, name: &str) -> [String; 4] {
 }
 
 /// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
-pub fn post_plugins(pod: &Value, plugins: &[Value]) {
+pub fn post_plugins(pod: &DevNode, plugins: &[Value]) {
     let route = json!({ "name": "r", "paths": ["/r"] });
     let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [route] });
     post_config(
@@ -91,7 +91,7 @@ pub fn post_plugins(pod: &Value, plugins: &[Value]) {
     );
 }
 
-pub fn post_config(pod: &Value, config: &Value) {
+pub fn post_config(pod: &DevNode, config: &Value) {
     let url = format!(
         "https://{}/config?check_hash=1&flatten_errors=1",
         admin_address(pod)
@@ -114,8 +114,8 @@ pub fn post_config(pod: &Value, config: &Value) {
 }
 
 /// Waits until the pod passes the chart's readiness probe.
-pub fn until_ready(pod: &Value) {
-    let url = format!("{}/status/ready", str_field(pod, "status"));
+pub fn until_ready(pod: &DevNode) {
+    let url = format!("{}/status/ready", pod.status);
     until("the pod to be ready", || {
         get(&url).ok().filter(|(status, _)| *status == 200)
     });

@@ -41,7 +41,7 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     // Revoke one node, and shut the whole cluster down.
     let nodes = cluster.nodes();
     for node in &nodes {
-        stop(&node["agent_pid"]);
+        stop(&node.agent_pid);
     }
 
     let attest = [
@@ -141,7 +141,7 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
 fn a_failing_renewal_shows_at_once_and_every_expiry_is_a_metric() {
     let cluster = Cluster::start(1, 1);
     // A directory in the place of the file makes the agent's renewal fail.
-    let file = Path::new(cluster.nodes()[0]["agent_dir"].as_str().unwrap()).join("certificates");
+    let file = Path::new(&cluster.nodes()[0].agent_dir).join("certificates");
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();

@@ -270,11 +270,7 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
         .entities(&node, "request-termination")
         .unwrap()
         .remove(0);
-    let url = format!(
-        "{}/plugins/{}",
-        node["admin"].as_str().unwrap(),
-        entity["id"].as_str().unwrap()
-    );
+    let url = format!("{}/plugins/{}", node.admin, entity["id"].as_str().unwrap());
     let response = request(
         reqwest::Method::PATCH,
         &url,

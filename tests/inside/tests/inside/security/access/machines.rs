@@ -18,7 +18,7 @@ use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::kill;
 use kctl_tests::web::block_on;
-use kctl_tests::{exit_code, until};
+use kctl_tests::{DevNode, exit_code, until};
 
 use super::{Caller, TIMEOUTS, anonymous_dialer, call};
 
@@ -33,7 +33,7 @@ pub fn create_join_token(cluster: &Cluster) -> String {
         .to_owned()
 }
 
-fn start_with_token(cluster: &Cluster, node: &serde_json::Value) -> Daemon {
+fn start_with_token(cluster: &Cluster, node: &DevNode) -> Daemon {
     let config = agent_config(node);
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(
@@ -60,7 +60,7 @@ fn is_revoked(cluster: &Cluster, material: &Material) -> bool {
 fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoked() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
-    let state_dir = Path::new(node["agent_dir"].as_str().unwrap());
+    let state_dir = Path::new(&node.agent_dir);
     let certificates = Material::load(&state_dir.join("certificates"))
         .unwrap()
         .unwrap();
@@ -87,9 +87,9 @@ fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoke
     });
 
     // Without its ledger, the agent's state file, the machine looks like a new node.
-    kill(&node["agent_pid"]);
+    kill(&node.agent_pid);
     until("the agent to end", || {
-        (cluster.node("kong-1")["agent_pid"] == 0).then_some(())
+        (cluster.node("kong-1").agent_pid == 0).then_some(())
     });
     std::fs::remove_file(state_dir.join("ledger")).unwrap();
     let agent = Daemon::agent(&agent_config(&node));
@@ -173,7 +173,7 @@ fn one_use_of_a_token_certifies_one_node() {
 fn retiring_the_authority_of_an_absent_node_needs_force_and_a_new_join_token() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let absent_node = cluster.node("kong-2");
-    kill(&absent_node["agent_pid"]);
+    kill(&absent_node.agent_pid);
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     let output = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");

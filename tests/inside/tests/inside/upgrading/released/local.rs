@@ -15,11 +15,11 @@ use kctl_shared::export::{MANIFEST, Manifest};
 use kctl_tests::cluster::{KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::daemon::Workstation;
 use kctl_tests::go::{probe_statuses, processes};
-use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong};
 use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::output::assert_contains;
-use kctl_tests::{plugins, skip, until};
-use serde_json::{Value, json};
+use kctl_tests::{DevNode, plugins, skip, until};
+use serde_json::Value;
 
 use super::{ReleaseArchive, assert_no_field_lost};
 
@@ -29,7 +29,7 @@ const COMMIT: &str = "32f999f";
 struct Machine {
     released: ReleaseArchive,
     dir: PathBuf,
-    node: Value,
+    node: DevNode,
 }
 
 impl Machine {
@@ -71,10 +71,13 @@ impl Machine {
 
         let ports = ports::reserve(2).unwrap();
         let [proxy, admin] = [0, 1].map(|n: usize| format!("127.0.0.1:{}", ports[n]));
-        let node = json!({
-            "kong": kctl_binary().with_file_name("kong"), "proxy": format!("http://{proxy}"),
-            "conf": dir.join("kong.conf"), "prefix": dir.join("prefix"),
-        });
+        let node = DevNode {
+            kong: kctl_binary().with_file_name("kong").display().to_string(),
+            conf: dir.join("kong.conf").display().to_string(),
+            prefix: dir.join("prefix").display().to_string(),
+            proxy: format!("http://{proxy}"),
+            ..DevNode::default()
+        };
         restart_with_settings(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
         Self {
             released,
@@ -106,7 +109,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        run_kong(&self.node, &["stop", "-p", str_field(&self.node, "prefix")]);
+        run_kong(&self.node, &["stop", "-p", &self.node.prefix]);
     }
 }
 

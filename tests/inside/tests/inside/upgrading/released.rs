@@ -39,7 +39,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
 /// The commits that wrote the archives.
-const RELEASES: [&str; 4] = ["e9eeed9", "e15a81a", "4fc29cf", "32f999f"];
+const RELEASES: [&str; 5] = ["e9eeed9", "e15a81a", "4fc29cf", "32f999f", "4438af0"];
 
 /// The unpacked archive of a release.
 struct ReleaseArchive(TempDir);

@@ -1,5 +1,5 @@
 //! Today's commands work on what a released kctl left behind: directories of `--local`, with
-//! plugins in Lua and in Go, and exports.
+//! plugins in Lua and in Go, saved plans, and exports.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,7 +23,9 @@ use serde_json::Value;
 
 use super::{ReleaseArchive, assert_no_field_lost};
 
-const COMMIT: &str = "32f999f";
+/// The commits whose archives have these parts. tests/released/README.md tells their history.
+const V0_3: &str = "32f999f";
+const V0_4: &str = "4438af0";
 
 /// A recorded Kong with its directory of `--local`, as after a reboot.
 struct Machine {
@@ -34,14 +36,14 @@ struct Machine {
 
 impl Machine {
     /// Starts a Kong on the folder `part` of the archive.
-    fn start(part: &str) -> Self {
-        let released = ReleaseArchive::unpack(COMMIT);
+    fn start(commit: &str, part: &str) -> Self {
+        let released = ReleaseArchive::unpack(commit);
         let dir = released.path(part);
         // The files name the directory in which they were recorded.
         let read_relocated = |file| {
             let recorded = fs::read_to_string(dir.join(file)).unwrap();
             recorded.replace(
-                &format!("/tmp/kctl-{COMMIT}"),
+                &format!("/tmp/kctl-{commit}"),
                 released.0.path().to_str().unwrap(),
             )
         };
@@ -51,6 +53,11 @@ impl Machine {
             "kctl/state/agent/kong.json",
             "kctl/state/agent/kong_env",
         ] {
+            fs::write(dir.join(file), read_relocated(file)).unwrap();
+        }
+        // Since 0.4.0.
+        let file = "kctl/state/agent/master.json";
+        if dir.join(file).exists() {
             fs::write(dir.join(file), read_relocated(file)).unwrap();
         }
 
@@ -94,9 +101,23 @@ impl Machine {
             .arg("--local")
             .env("KCTL_LOCAL_DIR", self.dir.join("kctl"));
         command
-            .env("PATH", path_with_kong(&self.node))
+            .env("PATH", path_with_kong(&self.node.kong))
             .env("KCTL_TEST_ETC", self.dir.join("etc"));
         KctlOutput::from(command.output().unwrap()).ok()
+    }
+
+    /// Runs a command with `-o json`, and parses its output.
+    #[track_caller]
+    fn json(&self, command: &str) -> Value {
+        let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+        serde_json::from_str(&self.kctl(&args)).unwrap()
+    }
+
+    /// Checks that `command` still prints all that the release printed into `local/FILE`.
+    #[track_caller]
+    fn assert_prints_as_recorded(&self, command: &str, file: &str) {
+        let recorded = self.released.json(&format!("local/{file}"));
+        assert_no_field_lost(&recorded, &self.json(command), file);
     }
 
     #[track_caller]
@@ -115,29 +136,62 @@ impl Drop for Machine {
 
 #[test]
 fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
-    let machine = Machine::start("local");
-    machine.until_served("x-second", "0.2.0");
-    for (name, command) in [
-        ("alpha", "plugin history alpha"),
-        ("gamma", "plugin history gamma"),
-        ("configs", "config history"),
-    ] {
-        let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
-        let current: Value = serde_json::from_str(&machine.kctl(&args)).unwrap();
-        assert_no_field_lost(
-            &machine.released.json(&format!("local/history-{name}.json")),
-            &current,
-            name,
-        );
-    }
+    for commit in [V0_3, V0_4] {
+        let machine = Machine::start(commit, "local");
+        machine.until_served("x-second", "0.2.0");
+        machine.assert_prints_as_recorded("plugin history alpha", "history-alpha.json");
+        machine.assert_prints_as_recorded("plugin history gamma", "history-gamma.json");
+        machine.assert_prints_as_recorded("config history", "history-configs.json");
 
-    // Undo the recorded removal, change of configuration and upgrade.
-    machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
-    machine.until_served("x-saved", "0.1.0");
-    machine.kctl(&["config", "undo", "--yes"]);
-    machine.until_served("x-first", "0.2.0");
-    machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
-    machine.until_served("x-first", "0.1.0");
+        // Undo the recorded removal, change of configuration and upgrade.
+        machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
+        machine.until_served("x-saved", "0.1.0");
+        machine.kctl(&["config", "undo", "--yes"]);
+        machine.until_served("x-first", "0.2.0");
+        machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
+        machine.until_served("x-first", "0.1.0");
+    }
+}
+
+#[test]
+fn the_reports_of_rehearsals_keep_their_differences() {
+    let machine = Machine::start(V0_4, "local");
+    for (file, difference) in [
+        (
+            "rehearsal-passed.json",
+            "the client now gets the header x-added",
+        ),
+        (
+            "rehearsal-failed.json",
+            "uncaught error in alpha/handler.lua:4",
+        ),
+    ] {
+        let recorded = machine.released.json(&format!("local/{file}"));
+        assert_contains(&recorded["rehearsal"].to_string(), difference);
+        let id = recorded["id"].as_str().unwrap();
+        machine.assert_prints_as_recorded(&format!("operation status {id}"), file);
+    }
+}
+
+#[test]
+fn a_pruned_release_stays_in_the_history_and_out_of_the_catalogue() {
+    let machine = Machine::start(V0_4, "local");
+    machine.assert_prints_as_recorded("plugin history delta", "history-delta.json");
+    // This lists every release of the catalogue.
+    machine.assert_prints_as_recorded("plugin prune --keep 0 --dry-run", "releases.json");
+}
+
+#[test]
+fn saved_plans_apply_without_their_sources() {
+    for (file, header, version) in [
+        ("plan-configs.json", "x-planned", "0.2.0"),
+        ("plan-release.json", "x-epsilon", "0.1.0"),
+    ] {
+        let machine = Machine::start(V0_4, "local");
+        let plan = machine.dir.join(file);
+        machine.kctl(&["apply", "--plan", plan.to_str().unwrap(), "--yes"]);
+        machine.until_served(header, version);
+    }
 }
 
 #[test]
@@ -148,7 +202,7 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
         return skip("the recorded executable needs amd64 and glibc");
     }
 
-    let machine = Machine::start("go");
+    let machine = Machine::start(V0_3, "go");
     let servers = || processes(&machine.dir, "teapot");
     let first_server = servers()[0];
     assert_eq!(probe_statuses(&machine.node), TEAPOT);
@@ -180,8 +234,8 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
 
 #[test]
 fn the_state_of_local_agents_loses_no_field() {
-    let released = ReleaseArchive::unpack(COMMIT);
-    for part in ["local", "go"] {
+    for (commit, part) in [(V0_3, "local"), (V0_3, "go"), (V0_4, "local")] {
+        let released = ReleaseArchive::unpack(commit);
         let dir = released.path(&format!("{part}/kctl/state/agent"));
         let ledger = fs::read_to_string(dir.join("ledger")).unwrap();
         let (_checksum, body) = ledger.split_once('\n').unwrap();
@@ -202,9 +256,13 @@ fn the_state_of_local_agents_loses_no_field() {
 
 #[test]
 fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
-    let released = ReleaseArchive::unpack(COMMIT);
-    let hello = plugins::working(released.0.path(), "hello", "1.0.0");
-    for (part, plugin) in [("export", "alpha"), ("export-go", "teapot")] {
+    for (commit, part, plugin) in [
+        (V0_3, "export", "alpha"),
+        (V0_3, "export-go", "teapot"),
+        (V0_4, "export", "alpha"),
+    ] {
+        let released = ReleaseArchive::unpack(commit);
+        let hello = plugins::working(released.0.path(), "hello", "1.0.0");
         let dir = released.path(part);
         let manifest = released.json(&format!("{part}/{MANIFEST}"));
         assert_no_field_lost(

@@ -21,6 +21,8 @@
 //! nodes that come and go.
 //!
 //! A planted bug ([`setup::Mutant`]) leaves out one guard.
+//!
+//! May use: no other crate of this workspace.
 
 pub mod agent;
 pub mod apply;

@@ -20,7 +20,7 @@
 //!
 //! Not checked here: I4 is about consensus (`control-plane/tests/raft_cluster.rs`), I13 is in
 //! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
-//! (`node-agent/conf-editor/tests/kong_conf.rs`, `tests/tests/e2e/faults/crash_points.rs`). I3 and
+//! (`node-agent/conf-editor/tests/kong_conf.rs`, `crash_points.rs` in `tests/inside`). I3 and
 //! I12 are about hashes and incomplete files; here files are always complete or absent, and Kong
 //! rejects a list with missing files.
 

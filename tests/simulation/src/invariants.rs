@@ -18,7 +18,7 @@
 //! [`agent_events`] checks what agents do. `node_lifecycle.rs` has the invariants of nodes that are
 //! held, leave or return, and `churn.rs` those of ephemeral nodes.
 //!
-//! Not checked here: I4 is about consensus (`control-plane/tests/raft_cluster.rs`), I13 is in
+//! Not checked here: I4 is about consensus (`control-plane/raft/tests/raft_cluster.rs`), I13 is in
 //! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
 //! (`node-agent/conf-editor/tests/kong_conf.rs`, `crash_points.rs` in `tests/inside`). I3 and
 //! I12 are about hashes and incomplete files; here files are always complete or absent, and Kong

@@ -1,56 +1,84 @@
-//! Checks the layers of our own crates, as Cargo lists them.
+//! Checks the shape of the workspace: what each crate uses, and how large it is.
+//!
+//! A crate's doc has a paragraph that begins with "May use:". It names the crates of this workspace
+//! that the crate may depend on.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde::Deserialize;
 
-/// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 14] = [
-    ("shared", &[]),
-    ("kong-config", &["shared"]),
-    ("package", &["shared"]),
-    ("rocks", &["shared", "package"]),
-    ("net", &["shared"]),
-    ("source", &["shared", "package", "rocks", "net"]),
-    ("core", &["shared"]),
-    (
-        "control-plane",
-        &["shared", "kong-config", "package", "net", "core"],
-    ),
-    ("conf-editor", &["shared"]),
-    ("log-format", &["shared"]),
-    ("rehearsal", &["shared", "kong-config"]),
-    (
-        "node-agent",
-        &[
-            "shared",
-            "kong-config",
-            "package",
-            "net",
-            "conf-editor",
-            "log-format",
-            "rehearsal",
-        ],
-    ),
-    (
-        "doctor",
-        &["shared", "package", "conf-editor", "node-agent"],
-    ),
-    ("sandbox", &["shared", "net"]),
-];
+/// An edit compiles its whole crate again, so a larger one makes every edit slow.
+const MAX_LINES: usize = 25_000;
+const FEATURES_CRATE: &str = "kctl-features";
 
-fn read_workspace_packages() -> Vec<Value> {
+#[derive(Deserialize)]
+struct Workspace {
+    packages: Vec<Crate>,
+    workspace_root: PathBuf,
+}
+
+#[derive(Deserialize)]
+struct Crate {
+    name: String,
+    manifest_path: PathBuf,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
+    /// `dev` or `build`; `None` for a dependency of the crate's own code.
+    kind: Option<String>,
+}
+
+impl Workspace {
+    fn read() -> Self {
+        serde_json::from_str(&run_cargo(&["metadata", "--format-version=1", "--no-deps"])).unwrap()
+    }
+
+    fn find(&self, name: &str) -> &Crate {
+        self.packages
+            .iter()
+            .find(|found| found.name == name)
+            .unwrap()
+    }
+}
+
+impl Crate {
+    fn source_dir(&self) -> PathBuf {
+        self.manifest_path.with_file_name("src")
+    }
+
+    /// Its dependencies, without those of tests and build scripts.
+    fn used_crates(&self) -> BTreeSet<&str> {
+        self.dependencies
+            .iter()
+            .filter(|dependency| dependency.kind.is_none())
+            .map(|dependency| dependency.name.as_str())
+            .collect()
+    }
+
+    /// The paragraph "May use:" of its doc.
+    fn read_allowed_crates(&self) -> String {
+        let source = fs::read_to_string(self.source_dir().join("lib.rs"))
+            .or_else(|_| fs::read_to_string(self.source_dir().join("main.rs")))
+            .unwrap();
+        source
+            .lines()
+            .skip_while(|line| !line.starts_with("//! May use:"))
+            .take_while(|line| line.starts_with("//! "))
+            .collect()
+    }
+}
+
+fn run_cargo(arguments: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command.args([
-        "metadata",
-        "--format-version",
-        "1",
-        "--locked",
-        "--offline",
-        "--no-deps",
-    ]);
-    let output = command
+    let output = Command::new(cargo)
+        .args(arguments)
+        .args(["--locked", "--offline"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .unwrap();
@@ -59,34 +87,51 @@ fn read_workspace_packages() -> Vec<Value> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    metadata["packages"].as_array().unwrap().clone()
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// The dependencies of the crate `kctl-NAME`, without those for tests and build scripts.
-fn dependencies<'a>(packages: &'a [Value], name: &str) -> Vec<&'a str> {
-    let package = packages
-        .iter()
-        .find(|package| package["name"] == format!("kctl-{name}"))
-        .unwrap();
-    package["dependencies"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|dependency| dependency["kind"].is_null())
-        .filter_map(|dependency| dependency["name"].as_str())
+/// Counts the lines of Rust in a file or directory, without the modules named `tests`.
+fn count_lines(path: &Path) -> usize {
+    if path.file_stem().is_some_and(|stem| stem == "tests") {
+        return 0;
+    }
+    if path.is_dir() {
+        let entries = fs::read_dir(path).unwrap();
+        return entries
+            .map(|entry| count_lines(&entry.unwrap().path()))
+            .sum();
+    }
+    if path.extension().is_none_or(|extension| extension != "rs") {
+        return 0;
+    }
+    let source = fs::read_to_string(path).unwrap();
+    source
+        .lines()
+        .take_while(|line| *line != "mod tests {")
+        .count()
+}
+
+/// The libraries that the tests of the selected crates need, each with its features.
+fn list_libraries(selection: &str) -> BTreeSet<String> {
+    run_cargo(&["tree", selection, "--prefix=none", "--format={p} {f}"])
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("kctl"))
+        // Cargo marks a library that it has listed before.
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
         .collect()
 }
 
 #[test]
-fn crates_depend_only_on_their_lower_layers() {
-    let packages = read_workspace_packages();
-    for (name, allowed) in LAYERS {
-        for dependency in dependencies(&packages, name) {
-            if let Some(layer) = dependency.strip_prefix("kctl-") {
+fn crates_use_only_what_their_docs_allow() {
+    for user in Workspace::read().packages {
+        let name = &user.name;
+        let allowed = user.read_allowed_crates();
+        assert!(!allowed.is_empty(), "the doc of {name} lacks \"May use:\"");
+        for used in user.used_crates() {
+            if used.starts_with("kctl") {
                 assert!(
-                    allowed.contains(&layer),
-                    "kctl-{name} depends on {dependency}"
+                    allowed.contains(&format!("`{used}`")),
+                    "{name} depends on {used}, which its doc does not allow"
                 );
             }
         }
@@ -94,25 +139,72 @@ fn crates_depend_only_on_their_lower_layers() {
 }
 
 #[test]
-fn the_state_machine_depends_on_no_heavy_library() {
-    let packages = read_workspace_packages();
-    for name in ["shared", "core"] {
-        for library in ["rustls", "reqwest", "clap", "zip", "tar"] {
+fn the_architecture_lists_every_crate() {
+    let workspace = Workspace::read();
+    let page = fs::read_to_string(workspace.workspace_root.join("ARCHITECTURE.md")).unwrap();
+    for Crate { name, .. } in workspace.packages {
+        assert!(
+            page.contains(&format!("\n| `{name}` |")),
+            "{name} has no row"
+        );
+    }
+}
+
+#[test]
+fn only_the_command_line_exceeds_the_limit_on_lines() {
+    for measured in Workspace::read().packages {
+        if measured.name != "kctl" {
+            let lines = count_lines(&measured.source_dir());
             assert!(
-                !dependencies(&packages, name).contains(&library),
-                "kctl-{name} depends on {library}"
+                lines <= MAX_LINES,
+                "{} has {lines} lines; split it",
+                measured.name
             );
         }
     }
 }
 
 #[test]
+fn the_tests_of_one_crate_need_the_same_libraries_as_all_tests() {
+    for tested in Workspace::read().packages {
+        if tested.name != FEATURES_CRATE {
+            let has_features = tested
+                .dependencies
+                .iter()
+                .any(|dependency| dependency.name == FEATURES_CRATE);
+            assert!(
+                has_features,
+                "{} lacks the dev-dependency {FEATURES_CRATE}",
+                tested.name
+            );
+        }
+    }
+
+    let needed = list_libraries("--workspace");
+    let unified = list_libraries(&format!("--package={FEATURES_CRATE}"));
+    let missing: Vec<_> = needed.difference(&unified).collect();
+    assert!(
+        missing.is_empty(),
+        "tests/features/Cargo.toml lacks these libraries or features: {missing:#?}"
+    );
+}
+
+#[test]
+fn the_state_machine_depends_on_no_heavy_library() {
+    let workspace = Workspace::read();
+    for name in ["kctl-shared", "kctl-core", "kctl-agent-core"] {
+        let used = workspace.find(name).used_crates();
+        for library in ["rustls", "reqwest", "clap", "zip", "tar"] {
+            assert!(!used.contains(library), "{name} depends on {library}");
+        }
+    }
+}
+
+#[test]
 fn the_source_crate_depends_on_no_terminal_library() {
-    let packages = read_workspace_packages();
+    let workspace = Workspace::read();
+    let used = workspace.find("kctl-source").used_crates();
     for library in ["clap", "indicatif"] {
-        assert!(
-            !dependencies(&packages, "source").contains(&library),
-            "kctl-source depends on {library}"
-        );
+        assert!(!used.contains(library), "kctl-source depends on {library}");
     }
 }

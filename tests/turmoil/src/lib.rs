@@ -1,5 +1,8 @@
 //! The real members and agents in a simulated network. One seed gives one run, on one thread.
 //!
+//! May use: `kctl-agent-core`, `kctl-control-plane`, `kctl-kong-config`, `kctl-kong-model`,
+//! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-shared`.
+//!
 //! [`run`] starts three members and three agents on turmoil's hosts. While [`people`] install and
 //! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The
 //! [`world`] records what each Kong runs and what the people asked for, and [`invariants`] checks

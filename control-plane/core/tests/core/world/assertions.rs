@@ -77,7 +77,8 @@ impl World {
 
     /// Asserts that every node has the plugin only by `method`.
     pub fn assert_method_everywhere(&self, method: &Method) {
-        assert_eq!(&self.installed_method(), method, "seed {}", self.seed);
+        let installed = self.state.plugin(&group(), &plugin()).unwrap();
+        assert_eq!(&installed.method, method, "seed {}", self.seed);
         for (node, agent) in &self.agents {
             let loaded = agent.loaded.as_ref().map(|loaded| &loaded.method);
             assert_eq!(loaded, Some(method), "seed {}: {node}", self.seed);

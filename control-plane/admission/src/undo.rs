@@ -169,7 +169,8 @@ pub fn obstacle_to_undo(
     };
 
     // Neither a dry run nor the retry of an accepted request may abort anything.
-    let is_retry = sources.state.requests.contains_key(&request.request_id);
+    let id = request::parse_request_id(&request.request_id)?;
+    let is_retry = sources.state.requests.contains_key(&id);
     if request.dry_run || is_retry {
         return Ok(None);
     }

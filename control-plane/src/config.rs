@@ -141,7 +141,8 @@ impl Config {
             .collect();
         let has_https = urls.iter().any(|url| endpoint::is_encrypted(url));
         let has_only_https = urls.iter().all(|url| endpoint::is_encrypted(url));
-        if has_https != has_only_https {
+        let mixes_schemes = has_https != has_only_https;
+        if mixes_schemes {
             return Err(invalid(
                 "some addresses start with https:// and some with http://; use one of them for all",
             ));

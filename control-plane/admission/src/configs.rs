@@ -85,8 +85,10 @@ fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -
 /// started yet. Such a node gets the plugin before its Kong starts.
 fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
     // A grant is a position in the Raft log, so the higher grant belongs to the later event.
+    // A permanent node has `None`, which is less than any `Some`.
     let arrived_after_install = node.arrival_grant() > Some(plugin.grant);
-    plugin.release.is_some()
+    let is_first_install_done = plugin.release.is_some();
+    is_first_install_done
         && plugin.target.includes(id)
         && arrived_after_install
         && sources

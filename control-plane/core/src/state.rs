@@ -105,7 +105,10 @@ pub fn apply_by(
             gives_up_undo,
             reason: _,
         } => pruning::prune(state, &plugin, &releases, gives_up_undo),
-        Command::StartOperation { operation } => lifecycle::start(state, at, *operation, &[]),
+        Command::StartOperation { operation } => {
+            let reloaded_with = &[];
+            lifecycle::start(state, at, *operation, reloaded_with)
+        }
         Command::StartBatch { operations } => batch::start(state, at, operations),
         Command::Dispatch {
             operation,
@@ -251,6 +254,7 @@ pub fn apply_by(
     // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
     // it others.
     churn::refill_empty_steps(state, at);
+    // The command may have changed the order in which a node works on plugin configurations.
     entity_queue::mark_reordering(state, at, &events);
 
     // Only an accepted command moves the clock and leaves audit records.

@@ -154,6 +154,7 @@ impl Introduction {
             let mut outdated = self.other_members();
             outdated.retain(|id, _| sent_lengths.get(id) != Some(&length));
 
+            // A member that fails to answer stays out of date, so the next round tries it again.
             let answers = outdated.iter().map(|(id, address)| async move {
                 self.exchange(*id, address)
                     .await
@@ -187,7 +188,7 @@ impl Introduction {
             .peer(member, address)
             .exchange_rosters(&roster.known())
             .await?;
-        // An older build keeps no roster, so it cannot object.
+        // An older build keeps no roster, and answers `None`. All its stores have the id `UNNAMED`.
         let stores = answer.unwrap_or_else(|| StoreIds::from([(member, UNNAMED)]));
         roster.learn(stores.clone())?;
         Ok(stores)

@@ -84,6 +84,7 @@ impl Consensus {
 
     /// Whether this member is still waiting to join a cluster.
     pub fn is_waiting_to_join(&self) -> bool {
+        // A founder of a new cluster knows no members either, while it waits for the others.
         self.members().is_empty() && !self.roster.is_pending()
     }
 

@@ -145,7 +145,7 @@ pub const TABLE: &[AccessRule] = &[
     operator("kctl.v1.NodeService/Reconcile"),
     operator("kctl.v1.NodeService/Decommission"),
     viewer("kctl.v1.GroupService/List"),
-    // Only an administrator changes who may sign plugins.
+    // The handler requires an administrator for a change of who may sign plugins.
     operator("kctl.v1.GroupService/Set"),
     viewer("kctl.v1.ClusterService/Cluster")
         .and_members()
@@ -166,7 +166,7 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.ConfigService/Compare"),
     viewer("kctl.v1.ConfigService/Forecast"),
     operator("kctl.v1.ConfigService/Apply"),
-    // Only operators see secret values.
+    // The handler shows secret values only to operators.
     viewer("kctl.v1.ConfigService/List"),
     viewer("kctl.v1.ConfigService/History"),
     operator("kctl.v1.ConfigService/Undo"),
@@ -179,7 +179,7 @@ pub const TABLE: &[AccessRule] = &[
     admin("kctl.v1.AuthService/CreateToken"),
     admin("kctl.v1.AuthService/ListTokens"),
     admin("kctl.v1.AuthService/RevokeToken"),
-    // It checks the token for joining itself.
+    // The handler checks the join token.
     open("kctl.v1.AuthService/Certify"),
     nodes("kctl.v1.AuthService/Renew"),
     admin("kctl.v1.AuthService/RotateAuthority"),
@@ -190,7 +190,7 @@ pub const TABLE: &[AccessRule] = &[
     nodes("kctl.agent.v1.AgentService/FetchConfigs"),
     nodes("kctl.agent.v1.AgentService/AnswerConfigs"),
     nodes("kctl.agent.v1.AgentService/Goodbye"),
-    // They check the node's certificate or its token for joining themselves.
+    // The handlers of these three check the node's certificate or join token.
     open("kctl.agent.v1.AgentService/BootSpec").local(),
     open("kctl.agent.v1.AgentService/BootArtifact").local(),
     open("kctl.agent.v1.AgentService/ReportFailedStart").local(),
@@ -241,8 +241,8 @@ pub const TABLE: &[AccessRule] = &[
     open("GET /login"),
     open("POST /login"),
     open("POST /logout"),
-    // The dashboard's buttons: a preview, then the change. The rows of the methods that they call
-    // decide too.
+    // The dashboard's buttons: a preview, then the change. The caller must also satisfy the rule
+    // of the gRPC method behind the button.
     operator("GET /operations/{id}/{verb}").and_browsers(),
     operator("POST /operations/{id}/{verb}").and_browsers(),
     operator("GET /nodes/{id}/{verb}").and_browsers(),

@@ -29,6 +29,7 @@ impl ClusterService for Api {
         let leader_view = if view.leader.is_some() {
             self.views.borrow().cluster.clone().unwrap_or_default()
         } else {
+            // Without a leader, the last view from one may be out of date.
             v1::ClusterView::default()
         };
         fill_in_member_reports(&mut view, &leader_view);
@@ -174,11 +175,11 @@ impl ClusterService for Api {
 
 /// Copies what members have reported to the leader, for each member whose report `view` lacks.
 fn fill_in_member_reports(view: &mut v1::ClusterView, leader_view: &v1::ClusterView) {
-    for member in view
-        .members
-        .iter_mut()
-        .filter(|m| m.artifacts_missing.is_none())
-    {
+    for member in &mut view.members {
+        let has_report = member.artifacts_missing.is_some();
+        if has_report {
+            continue;
+        }
         let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id) else {
             continue;
         };

@@ -167,7 +167,9 @@ impl OperationService for Api {
 
                 // Wait, then mark the watches, then read: a burst of changes yields one view, and
                 // no later change is lost.
-                let _still_runs = tokio::time::timeout(DEBOUNCE, api.wait_until_ended(&last.id)).await;
+                // The end of the operation cuts the wait short, because no change follows it.
+                let ended = api.wait_until_ended(&last.id);
+                let _still_runs = tokio::time::timeout(DEBOUNCE, ended).await;
                 applied.mark_unchanged();
                 inventory.mark_unchanged();
                 report.mark_unchanged();

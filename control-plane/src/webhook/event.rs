@@ -72,6 +72,7 @@ impl Event {
             .replace('<', "&lt;")
             .replace('>', "&gt;");
 
+        // Keep the event small in a large cluster. The steps list every node, so they are left out.
         let mut operation = OperationView {
             steps: Vec::new(),
             ..operation.clone()

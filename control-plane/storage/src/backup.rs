@@ -85,6 +85,7 @@ impl Manifest {
         let mut plugins = Vec::new();
         for (group_name, group) in &state.groups {
             for (name, plugin) in &group.plugins {
+                // A plugin has no release until its first install has ended.
                 let Some(digest) = plugin.release else {
                     continue;
                 };

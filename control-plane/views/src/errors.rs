@@ -80,7 +80,7 @@ impl ViewSources<'_> {
             }
 
             let began_at = self.ongoing_since(node, group, error);
-            let managed_plugin = managed_plugin.map(|(name, _)| name);
+            let managed_name = managed_plugin.map(|(name, _)| name);
             view.errors.push(v1::PluginErrorView {
                 plugin: error.plugin.clone(),
                 version: loaded
@@ -91,7 +91,7 @@ impl ViewSources<'_> {
                 is_exit: error.is_exit,
                 ongoing: began_at.is_some(),
                 fix: began_at
-                    .and_then(|at| self.suggest_fix(group, record, managed_plugin, error, at))
+                    .and_then(|at| self.suggest_fix(group, record, managed_name, error, at))
                     .unwrap_or_default(),
             });
             if began_at.is_some() {
@@ -125,6 +125,7 @@ impl ViewSources<'_> {
             .live_operations()
             .find(|operation| operation.group == *name && !operation.policy.rehearsal_only)
         {
+            // A running operation is the last change. If it rolls back, it is being undone already.
             return (operation.phase != Phase::RollingBack)
                 .then(|| format!("kctl operation abort {}", operation.id));
         }
@@ -291,7 +292,7 @@ fn suggest_config_undo(group: &Group, revision: &ConfigRevision) -> SuggestedCom
 /// The command that takes back the last change of a plugin.
 fn format_plugin_undo(plugin: &str, history: &[Revision], group: &GroupName) -> Option<String> {
     let (last, earlier) = history.split_last()?;
-    // A first install has no release to return to.
+    // A first install, or one after a removal, has no release to return to.
     let can_undo = last.is_removal() || earlier.last().is_some_and(|former| !former.is_removal());
     let subcommand = if can_undo {
         "plugin undo"

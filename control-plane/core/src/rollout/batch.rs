@@ -83,8 +83,8 @@ pub(crate) fn check_siblings_caught_up(
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
-        // With older members, an applier takes its tasks in no fixed order. A sibling in its queue
-        // may then be waiting for this operation.
+        // Avoid a deadlock. With older members, the node that deletes configurations takes its
+        // tasks by plugin name, so a sibling in its queue may be waiting for this operation.
         .filter(|other| {
             entity_queue::is_ordered(round.state) || !is_queued_for_applier(round, other)
         })
@@ -125,6 +125,7 @@ impl Position {
         }
         Some(Self {
             wave: if counts_as_wave(operation, current) {
+                // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
                 current.wave.max(1)
             } else {
                 0

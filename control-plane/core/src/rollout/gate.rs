@@ -34,8 +34,8 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Pass;
     }
 
-    // A wave is checked only if another step follows. For a wave that enables no release, the
-    // policy must also ask for a bake.
+    // The checks guard the next step, so the last wave has none. A wave that loads no release is
+    // checked only if the policy asks for a bake.
     let loads_release = step.kind == StepKind::Enable;
     let has_next_step = cursor + 1 < operation.steps.len();
     if has_next_step && (loads_release || operation.policy.bake_ms > 0) {
@@ -58,7 +58,8 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     // Ask for approval last, so that a person promotes only a wave that has passed the checks
     // above.
     if let Some(cause) = operation.required_approval(cursor) {
-        return WaveGate::Propose(round.pause_command(cause, None));
+        let failed_node = None;
+        return WaveGate::Propose(round.pause_command(cause, failed_node));
     }
     WaveGate::Pass
 }

@@ -34,7 +34,8 @@ impl<'a> PlanningRound<'a> {
         fleet::current_report(self.state.nodes.get(node), self.fleet.reports.get(node))
     }
 
-    /// The status of the operation's plugin in that report, if it answers `grant`.
+    /// The status of the operation's plugin in the node's current report, if it quotes `grant`,
+    /// the leader's permission to act.
     pub fn answer(&self, node: &NodeId, grant: Grant) -> Option<&'a PluginStatus> {
         self.current_report(node)?
             .status
@@ -88,14 +89,16 @@ impl<'a> PlanningRound<'a> {
         field
     }
 
-    /// The command that passes the current barrier. `checked` says what the step has checked on
-    /// traffic, and `scanned` is the grant of the scan for entities that the decision rests on.
+    /// The command that ends the current step. `checked` is a sentence about the traffic that the
+    /// step has checked. `scanned` identifies the search for the plugin's configurations in Kong,
+    /// if the decision rests on one.
     pub fn advance_command(
         &self,
         summary: String,
         checked: Option<String>,
         scanned: Option<Grant>,
     ) -> Command {
+        // The summary repeats the sentence, because older members drop the field `checked`.
         let summary = match &checked {
             Some(sentence) => summary + TRAFFIC_SEPARATOR + sentence,
             None => summary,

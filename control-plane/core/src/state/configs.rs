@@ -210,6 +210,7 @@ pub(super) fn conclude_watch(
 
     let watch = newest.watch.as_mut().ok_or_else(not_watched)?;
     watch.outcome = Some(outcome);
+    // The scopes select the routes to watch, so a finished watch needs none.
     watch.scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),

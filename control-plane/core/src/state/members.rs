@@ -130,6 +130,7 @@ pub fn record_configuration(
         };
         let member = state.members.entry(*id).or_insert_with(|| Member {
             address: MemberAddress {
+                // This mark matters only in Raft's first log entry; see `is_founding` below.
                 founding: false,
                 ..address.clone()
             },

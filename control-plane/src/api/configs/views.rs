@@ -100,6 +100,7 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
         created_at: Some(revision.at.to_proto()),
         applied: revision.applied.is_some(),
         refused: refused.collect(),
+        // The caller sets these two for the newest revision.
         waiting: None,
         watching: false,
         // Only a cluster with older members stores a revision without watching its traffic.

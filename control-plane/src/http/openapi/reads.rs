@@ -1,4 +1,5 @@
-//! Describes the `GET` routes of [`crate::http::rest`], which have no descriptors.
+//! Lists the `GET` routes of [`crate::http::rest`] for the OpenAPI document. Unlike gRPC methods,
+//! they have no protobuf descriptors from which it could be generated.
 
 pub(super) const TAG: &str = "Views";
 
@@ -13,7 +14,7 @@ pub(super) struct ReadRoute {
     pub name: &'static str,
     pub description: &'static str,
     pub query: &'static [QueryParameter],
-    /// The name of a message.
+    /// The name of the protobuf message that the route returns as JSON.
     pub response: &'static str,
 }
 

@@ -60,7 +60,10 @@ impl<'a> Matrix<'a> {
         // The selected plugin and the least healthy ones get the columns, in alphabetical order.
         let ranks = rank_by_worst_state(&installed, nodes);
         let mut names: Vec<&str> = ranks.keys().copied().collect();
-        names.sort_by_key(|name| (*name != selected_plugin, ranks[name]));
+        names.sort_by_key(|name| {
+            let is_selected = *name == selected_plugin;
+            (std::cmp::Reverse(is_selected), ranks[name])
+        });
         names.truncate(MAX_COLUMNS);
         names.sort_unstable();
 

@@ -15,7 +15,7 @@ use super::Sample;
 
 /// With more routes, the table and the progress bars would not fit a small terminal.
 const MAX_SHOWN_ROUTES: usize = 8;
-/// Two ids of routes that are counted together fit.
+/// Long enough for an ambiguous label with the ids of two routes.
 const MAX_NAME_CHARS: usize = 80;
 
 /// The nodes of one side that count by route.
@@ -39,6 +39,7 @@ pub(super) fn compare(
     let old = Side::new(old_samples, watch_key);
     let new = Side::new(new_samples, watch_key);
     let Some(count) = new.reports().map(|report| report.route_count).max() else {
+        // No node with the new release counts by route. `unknown` tells the user why.
         let cause = new_samples
             .iter()
             .find_map(|sample| find_routes(sample, watch_key).err());
@@ -75,7 +76,7 @@ fn rank_routes<'a>(old: &Side<'a>, new: &Side<'a>) -> Vec<ComparedRoute<'a>> {
     let mut labels = BTreeMap::new();
     for (key, route) in reports.flat_map(|report| &report.listed) {
         let label = labels.entry(*key).or_insert(&route.label);
-        // One node's doubt applies to the sum.
+        // The sum is uncertain if the label of any node is.
         if !route.label.is_certain {
             *label = &route.label;
         }
@@ -168,10 +169,12 @@ impl ComparedRoute<'_> {
     fn measure_difference(&self) -> u64 {
         let old_shares = list_shares(self.old.unwrap_or_default());
         let new_shares = list_shares(self.new.unwrap_or_default());
+        let no_margin = 0.0;
         old_shares
             .zip(new_shares)
+            // A fall counts like a rise, so try both directions.
             .flat_map(|(old, new)| [(old, new), (new, old)])
-            .filter(|(higher, lower)| higher.exceeds(*lower, 0.0, Significance::Weak))
+            .filter(|(higher, lower)| higher.exceeds(*lower, no_margin, Significance::Weak))
             .map(|(higher, lower)| higher.g_statistic(lower) as u64)
             .max()
             .unwrap_or_default()

@@ -116,7 +116,8 @@ impl<'a> ReleaseTraffic<'a> {
         // alone does not fail a node that has passed its wave.
         if peers.is_empty() && !self.is_in_current_wave(node) {
             for finding in &mut judged.findings {
-                if !matches!(finding.harm, Harm::Crashes | Harm::Throws) {
+                let may_come_from_upstream = !matches!(finding.harm, Harm::Crashes | Harm::Throws);
+                if may_come_from_upstream {
                     finding.certainty = finding.certainty.min(Certainty::Suspected);
                 }
             }
@@ -127,10 +128,10 @@ impl<'a> ReleaseTraffic<'a> {
     /// Chooses how long a node waits for the plugin's routes. Their clients may use only some
     /// nodes, so any wave can be the first to serve a route with the release.
     pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
-        let has_waited_before = self
+        let has_earlier_wave_seen_routes = self
             .list_routes_of_earlier_waves()
             .any(|(routes, _)| !routes.listed.is_empty());
-        if !has_waited_before {
+        if !has_earlier_wave_seen_routes {
             return WatchLength::Full;
         }
         let mut steady_routes = node.list_steady_routes(ROUTE_WATCH_MS);
@@ -218,7 +219,7 @@ impl<'a> ReleaseTraffic<'a> {
     }
 
     pub fn is_accepted(&self, harm: Harm) -> bool {
-        // An undo restores a release that ran before, so all that can be accepted counts as such.
+        // An undo restores a release that ran before, so it implies every value of `--accept`.
         let is_undo = self.operation.undo_to.is_some();
         accept_option_for(harm)
             .is_some_and(|option| is_undo || self.operation.policy.accept.contains(&option))

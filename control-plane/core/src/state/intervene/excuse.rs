@@ -1,8 +1,9 @@
-//! Applies `kctl operation excuse`: barriers no longer wait for a node. Scans for plugin
-//! configurations concern the whole group, so they are still required.
+//! Applies `kctl operation excuse`: the operation's steps no longer wait for a node. A removal
+//! still has to *scan* Kong for the plugin's configurations, because the whole group shares them.
 //!
-//! An excuse is a verdict in every unfinished step. A plugin that the operation could not remove
-//! from the node becomes a leftover of the group, and part of that node's spec.
+//! The excuse becomes the node's result (*verdict*) in every unfinished step. If the operation
+//! could not remove the plugin from the node, the group records that, and it stays in the node's
+//! desired state (*spec*) as a leftover.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -66,7 +67,8 @@ pub(super) fn excuse(
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         step.excuse(node, at.proposed_at);
     }
-    // The node may have been the last one that a wave of a removal waited for.
+    // The node may have been the last one that a wave of a removal waited for. The scan is then
+    // due, and the new generation marks the nodes' specs as changed.
     if entities::request_scan_if_wave_complete(operation, at, operation.cursor) {
         state.generation = at.index;
     }

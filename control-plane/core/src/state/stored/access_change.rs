@@ -43,8 +43,8 @@ pub enum AccessChange {
         /// Hash of the request for the certificate, so that a retry counts as no further use.
         key: Digest,
     },
-    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so no admission is
-    /// recorded.
+    /// Like [`Self::Redeem`], for an ephemeral node, such as a container. The cluster need not
+    /// record that it admitted the node to `group`, because the node's own nonce names the group.
     RedeemEphemeral {
         id: String,
         hash: Digest,
@@ -63,6 +63,7 @@ impl AccessChange {
     /// Whether the change needs members that know ephemeral nodes and their tokens.
     pub(in crate::state) fn is_for_ephemeral_nodes(&self) -> bool {
         match self {
+            // Ephemeral nodes join with a token that has no limit on its uses.
             Self::CreateToken { token, .. } => token.is_unlimited(),
             other => matches!(other, Self::RedeemEphemeral { .. }),
         }

@@ -54,6 +54,7 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     };
 
     let peer_rise = find_largest_peer_rise(change, &baseline);
+    // Check for a hang before the peers, because slow peers cannot explain a Kong that hangs.
     let certainty = if is_lasting && is_hanging_alone(change, &baseline) {
         Certainty::Clear
     } else if peer_rise.is_some_and(|peer_rise| rise.is_explained_by(peer_rise)) {

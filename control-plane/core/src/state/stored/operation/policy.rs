@@ -82,7 +82,7 @@ word_enum! {
         /// More answers with 4xx.
         Rejections = "4xx",
         Slower = "slower",
-        /// Denied requests pass in the rehearsal. From feature level 5.
+        /// Requests pass that the former release denied. From feature level 5.
         Open = "open",
     }
 }
@@ -91,7 +91,7 @@ word_enum! {
     /// What happens if traffic shows that a change harms clients; ordered by strictness.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum TrafficCheck {
-        /// Also for operations that an older version started.
+        /// Traffic is not checked. Operations that an older version stored get this default.
         #[default]
         Off = "off",
         /// The result names it, but nothing is taken back.
@@ -131,7 +131,8 @@ word_enum! {
 }
 
 impl Operation {
-    /// The purpose of the steps that are left.
+    /// The purpose of the steps that are left. A rollback counts as a rescue: an urgent return to
+    /// what ran before.
     pub fn purpose(&self) -> Purpose {
         if self.phase == Phase::RollingBack {
             Purpose::Rescue

@@ -50,6 +50,7 @@ pub async fn run(
 
     let work = async {
         let kong = daemons.wait_until_ready().await?;
+        // A command that shows or steers an operation must not wait for that operation to end.
         if request.effect != Effect::Intervenes {
             settle::finish_earlier_work(&client, &request).await?;
         }
@@ -65,9 +66,11 @@ pub async fn run(
             tokio::time::sleep(BASELINE).await;
         }
 
+        // Until `end_command`, a repeat of an undo or a removal counts as a retry of this one.
         directory.begin_command(&mut cli.command)?;
         let outcome = command(cli, client.clone()).await;
-        if matches!(outcome, Err(CliError::Unfinished)) {
+        let has_timed_out = matches!(outcome, Err(CliError::Unfinished));
+        if has_timed_out {
             plain_note!(
                 "nothing continues or watches the change until the next command with --local"
             );

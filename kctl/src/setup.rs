@@ -55,8 +55,8 @@ struct StepView {
     description: String,
 }
 
-/// Prints the result. `result_text` is the text for a run that was not dry; its steps were printed
-/// as they ended.
+/// Prints the result. `result_text` is `None` for a dry run, which lists the planned steps instead.
+/// A real run has already printed each step as it ended.
 pub fn print_report(
     printer: &Printer,
     plan: &Plan,

@@ -41,6 +41,7 @@ pub(super) struct Origins {
 impl Origins {
     /// Says which plugin the next rock replaces.
     pub fn set_target(&mut self, choice: &PluginChoice) {
+        // An *instance* is a copy that `--as` installs under another name, so that name counts.
         self.target = choice.instance.clone().or(choice.name.clone());
     }
 
@@ -58,7 +59,7 @@ impl Origins {
         plugins.sort_by_key(|plugin| {
             let is_target = Some(&plugin.name) == self.target.as_ref();
             let is_namesake = wanted.name.ends_with(&plugin.name);
-            (!is_target, !is_namesake)
+            std::cmp::Reverse((is_target, is_namesake))
         });
         let is_wanted = |origin: &&RockOrigin| wanted.matches_name(&origin.rock);
         for plugin in &plugins {

@@ -184,10 +184,11 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
     let exit = supervisor
         .await
         .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    // A temporary directory needs no clean-up, because dropping `temporary` deletes it.
     if args.dir.is_some() {
         plan.clean_up()?;
     }
-    // Keep the directory, because this error refers to the logs in it.
+    // Keep a temporary directory, because this error refers to the logs in it.
     if matches!(&outcome, Err(CliError::Fault(fault)) if fault.code == Code::DEV_UNHEALTHY) {
         let _kept = temporary.map(tempfile::TempDir::keep);
     }

@@ -68,7 +68,7 @@ fn takes_local(command: &SuggestedCommand) -> bool {
         _ if command.lacks_verb() || needs_cluster(command) => false,
         ("doctor", _) => true,
         ("audit", "verify") => !command.has_argument("--file"),
-        // Otherwise they read sources, and need no Kong.
+        // Without `--installed`, these two read sources and need no Kong.
         ("plugin", "lint" | "export") => command.has_argument("--installed"),
         // `Effect::of` is `Some` for the commands that take `--local`.
         (noun, verb) => Effect::of(noun, verb).is_some(),

@@ -98,6 +98,7 @@ fn list_named_values<'a>(program: &Program<'a>) -> impl Iterator<Item = NamedVal
 fn collect_fields<'a>(chunks: &'a [Chunk<'a>]) -> TableFields<'a> {
     let mut fields = TableFields::new();
     for (file, chunk) in chunks.iter().enumerate() {
+        // This first pass finds the fields, so it has to evaluate each file without them.
         let values = Evaluation::run(chunks, file, &TableFields::new()).values;
         for field in list_named_values(&chunk.program).filter(|named| named.table.is_some()) {
             fields

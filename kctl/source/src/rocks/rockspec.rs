@@ -87,6 +87,7 @@ impl Rockspec<'_> {
         let (commit, files) =
             checkout.map_err(|why| self.source_error(&format!("{url}: {why}")))?;
         let rock = self.pack(files)?;
+        // A checkout has no archive to hash, so the rock's digest stands for the sources too.
         let sha256 = Digest::of(&rock);
         Ok((
             rock,
@@ -117,6 +118,7 @@ impl Rockspec<'_> {
         let redacted_url = download::redact_url(url);
         self.host.report_download(&redacted_url);
         let answer = http.fetch_file(url, MAX_INNER).await.map_err(|fault| {
+            // The URL names a repository, but lacks the `git+` that would make kctl clone it.
             let hint = if url.path().ends_with(".git") {
                 self.bad_url_hint(url)
             } else {

@@ -167,6 +167,7 @@ fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
         ),
         place: FilePosition {
             file: file.to_owned(),
+            // Lines count from 1, so this means that the line is unknown.
             line: 0,
             path: "_workspace".into(),
         },

@@ -110,11 +110,15 @@ pub async fn start(
         method: if is_placed_by_kctl {
             method
         } else {
+            // This method leaves the files where the user put them.
             "path".into()
         },
         place,
         make,
+        // `None` keeps the choice of an installed release, which `Some(false)` would override.
         set_nginx: set_nginx.then_some(true),
+        // Modules that replace Kong's own need `--allow-shadow`. Files that kctl placed have passed
+        // that check in their original install.
         allow_shadow: is_placed_by_kctl,
         adopt: true,
         ..build_install_request(&group, flow)?

@@ -55,12 +55,13 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     }
     out.push_str(&describe_waits(&view.waiting_on, limit));
 
-    let mut lengths = view
+    let mut list_lengths = view
         .steps
         .iter()
         .map(|step| step.nodes.len())
         .chain([view.excused.len(), view.waiting_on.len()]);
-    if lengths.any(|length| length > limit) {
+    let is_any_list_shortened = list_lengths.any(|length| length > limit);
+    if is_any_list_shortened {
         out.push_str("this is a summary; -o wide names every node\n");
     }
     out

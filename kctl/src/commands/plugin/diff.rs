@@ -58,6 +58,7 @@ pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
     ctx.printer
         .print_data(&diff, &format!("plugin/{}", diff.plugin), || diff.render())?;
     if args.exit_code && diff.differs {
+        // This prints nothing more, and ends with exit code 2.
         Err(CliError::ProblemsFound { errors: false })
     } else {
         Ok(())
@@ -81,8 +82,9 @@ async fn pack_as_upgrade(
         source.name.get_or_insert_with(|| name.to_owned());
     }
 
-    // With the last argument, several plugins are an error that names `diff`.
-    let plugin = match resolve(source.request()?, destination, Some("diff")).await {
+    // With this, `resolve` returns exactly one plugin, or an error that names the command.
+    let needs_single_plugin = Some("diff");
+    let plugin = match resolve(source.request()?, destination, needs_single_plugin).await {
         Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
             return Err(fault.hint(hint).into());
         }
@@ -115,6 +117,7 @@ pub fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> 
         differs,
         files: diff::changes(&old.package, &new.package),
         fields,
+        // Equal files have equal fields, even if their schemas do not load.
         warnings: if differs { warnings } else { Vec::new() },
     })
 }

@@ -113,7 +113,8 @@ pub async fn roll_out_checked(
             Err(CliError::OperationFailed) => {
                 group_has_releases(ctx, &options.request.group, plugins).await
             }
-            _ => true,
+            // After any other error, such as a timeout, the operation may still succeed.
+            Ok(()) | Err(_) => true,
         };
         if should_save {
             lock.save()?;
@@ -164,7 +165,7 @@ pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(
     upload_as(ctx, plugins, provisional).await
 }
 
-/// A `provisional` release does not use up its version.
+/// Uploads the artifacts. After a `provisional` upload, other files may still take that version.
 async fn upload_as(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],

@@ -113,7 +113,7 @@ fn describe_as_node(bin: PathBuf, work_dir: &Path) -> KongConfig {
     KongConfig {
         // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
         // that if Kong normally runs as another user.
-        starts_kong: !runs_without_root(&bin),
+        starts_kong: !must_drop_root_for(&bin),
         bin,
         conf: work_dir.join("kong.conf"),
         prefix: work_dir.join("prefix"),
@@ -157,7 +157,7 @@ pub async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Ou
 }
 
 /// Whether this process is root, while this machine's Kong is known to run as another user.
-fn runs_without_root(bin: &Path) -> bool {
+fn must_drop_root_for(bin: &Path) -> bool {
     let drops_root_in = |prefix: PathBuf| {
         let paths = KongPaths {
             bin,

@@ -99,6 +99,7 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     // Without a target, upgrade the nodes that have the plugins.
     if !args.target.all_nodes && args.target.nodes.is_empty() {
         args.target.nodes = common_nodes(&plugins)?;
+        // A plugin that was installed with `--all-nodes` lists no nodes.
         args.target.all_nodes = args.target.nodes.is_empty();
     }
     apply::install_and_apply(ctx, args, request).await
@@ -125,7 +126,8 @@ async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec
         return Ok(installed);
     }
 
-    if name.contains('/') {
+    let is_rock_with_namespace = name.contains('/');
+    if is_rock_with_namespace {
         let message = format!("no plugin of group {group} was installed from the rock {name}");
         let hint = format!(
             "kctl plugin list; or {}",
@@ -178,7 +180,8 @@ fn parse_arguments<'a>(
         {
             return Ok(Reference::Rock(rock));
         }
-        Reference::parse(argument, Path::new(""))
+        let current_dir = Path::new("");
+        Reference::parse(argument, current_dir)
     })?;
     Ok(references.into_iter().zip(plugins).collect())
 }

@@ -11,6 +11,7 @@ use super::text::join_lines;
 /// GitHub takes 65,536 characters in a comment. The fences need some of them.
 const MAX_BYTES: usize = 60_000;
 const MAX_LINE_CHARS: usize = 1_000;
+const MIN_FENCE_CHARS: usize = 3;
 
 pub fn render(report: &DiffOutput) -> String {
     let has_failed_rehearsal = report
@@ -46,6 +47,7 @@ fn to_code_block(lines: Vec<String>) -> String {
         if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
             line.replace_range(end.., "…");
         }
+        // This replaces control characters, and adds the line break.
         let line = join_lines(&[line]);
         if body.len() + line.len() > MAX_BYTES {
             break;
@@ -59,7 +61,7 @@ fn to_code_block(lines: Vec<String>) -> String {
         .map(str::len)
         .max()
         .unwrap_or_default();
-    let fence = "`".repeat(longest_run.max(2) + 1);
+    let fence = "`".repeat((longest_run + 1).max(MIN_FENCE_CHARS));
     let mut text = format!("\n{fence}diff\n{body}{fence}\n");
     if omitted > 0 {
         text += &format!(

@@ -137,6 +137,7 @@ fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
         file,
         line: line.parse().ok()?,
         function,
+        // The line ends with the upper edge of the box that Kong draws around the value.
         text: text.trim_end_matches(['-', '+']),
     })
 }

@@ -116,6 +116,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
             .cloned()
             .collect();
         let options = Options {
+            // The path is empty without `--config`.
             file: Some(file).filter(|file| !file.as_os_str().is_empty()),
             join_token: args.get_one::<String>("join-token").cloned(),
             log_json: args.get_flag("log-json"),
@@ -162,8 +163,10 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
 
     let is_kong_running = ProcessTree::of(&prefix).is_some();
     let lock = container.directory.lock();
-    if lock.is_err() && is_kong_running && !is_node {
+    let is_inside_running_node = lock.is_err() && is_kong_running;
+    if is_inside_running_node && !is_node {
         // A person runs a command in the container of a node, which has its plugins already.
+        // `exec` returns only if it fails.
         return Err(exec(container.build_command()?));
     }
     let _directory_lock = lock?;

@@ -71,6 +71,7 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
 
     for method in Method::NAMES {
         let plugins = Place::to_change(&former.join(method)).and_then(|place| place.entries());
+        // Skip what cannot be listed, such as the directory of a method that was never used.
         for plugin in plugins.unwrap_or_default() {
             let plugin_dir = lua_dir.join(method).join(plugin.name());
             for slot in plugin.entries().unwrap_or_default() {
@@ -113,5 +114,6 @@ fn copy_slot(slot: &Place, plugin_dir: &Path, staging: &Path) -> io::Result<()> 
     let copy = staging.path().join("slot");
     guarded::tree::copy(slot, &copy)?;
     make_directories(plugin_dir)?;
-    rename("store.release", &copy, &target)
+    let step_for_crash_tests = "store.release";
+    rename(step_for_crash_tests, &copy, &target)
 }

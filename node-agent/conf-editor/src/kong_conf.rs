@@ -170,6 +170,7 @@ impl KongConf {
     /// # Errors
     /// `UNMANAGED_VALUE` if Kong would not read `value` from that line.
     pub fn with_value(&self, key: &str, value: &str) -> Result<Self, Failure> {
+        // The line must be at the top level, and the end of the file may be inside a section.
         let at = self.parsed.insert_before.unwrap_or(self.text.len());
         let missing_line_break: &[u8] = if at == 0 || self.text[at - 1] == b'\n' {
             b""

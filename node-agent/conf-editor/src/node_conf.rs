@@ -110,7 +110,7 @@ impl NodeConf {
     ) -> Result<Vec<u8>, Failure> {
         match self {
             Self::Conf(conf) => conf.edit(change, managed_path),
-            // Callers check the version before they ask for nginx settings.
+            // A kong.yml cannot hold `change.nginx`. Callers rule that out by Kong's version.
             Self::Yml(yml) => yml.edit(change, managed_path),
         }
     }

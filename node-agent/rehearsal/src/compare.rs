@@ -73,6 +73,7 @@ pub fn compare(
                 intended: task.intended,
                 plan,
                 noise: &noise,
+                // Each new run is compared with the first former one. The others reveal noise.
                 former: former.first()?,
                 all_former_runs: former,
                 new: new_run,

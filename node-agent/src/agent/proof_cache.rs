@@ -86,6 +86,7 @@ impl ProofCache {
         if has_prepared_configuration && !is_proven_list_prepared {
             self.last_proof = None;
         }
+        // The server of a plugin in Go can become unusable while master and list stay the same.
         if kong.has_unusable_server || !self.contains(&needed_proof) {
             let proof = gateway.prove_running(proven).await;
             proof.inspect_err(

@@ -51,6 +51,7 @@ pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()
     })?;
     let forward_thread = thread::Builder::new().spawn(move || {
         forward(reader, container_stream, &queue);
+        // Closing the queue ends the other thread.
         drop(queue);
         let _panicked = copy_thread.join();
     })?;

@@ -81,6 +81,7 @@ impl Packages {
         }
         let server = Server::new(&self.root, plugin, placement.digest);
         let metadata = fs::metadata(server.executable()).ok();
+        // Only the mode is checked here. The digest reveals a file that was deleted.
         metadata.is_none_or(|metadata| metadata.mode() & EXECUTABLE_BITS == EXECUTABLE_BITS)
     }
 

@@ -56,10 +56,12 @@ impl Kong {
     ) -> Result<LoadVerdict, Failure> {
         let dialect = self.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        // This Kong cannot test a list in advance, so the list is assumed to load.
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(LoadVerdict::Loads);
         }
-        let cli = self.cli(None)?;
+        let running_processes = None;
+        let cli = self.cli(running_processes)?;
         let directory = self.working_dir();
 
         let result = match self
@@ -85,6 +87,7 @@ impl Kong {
             .next_start_environment(&cli, &conf, &no_plugins, start_variables)
             .await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
+        // Older versions of Kong take plugins from this second list.
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
         let bundled_only = self
             .preflight_runner(&cli, &environment, &directory, Preflight::Parse)

@@ -50,7 +50,8 @@ impl Kong {
 
         self.test_servers(wanted, &edited).await?;
         let prepared = self.read_prepared().ok();
-        let cli = self.cli(None)?;
+        let running_processes = None;
+        let cli = self.cli(running_processes)?;
         let mut environment = self
             .next_start_environment(&cli, &conf, wanted, &start_variables)
             .await?;
@@ -81,9 +82,10 @@ impl Kong {
 
         // The failure is final, unless another plugin may be its cause. That is possible only if
         // the unchanged kong.conf fails too.
-        let rejects_file = failure.code == Code::DECLARATIVE_CONFIG_INVALID
-            && !failure.message.contains(phrases::NOT_ENABLED);
-        if rejects_file
+        let lacks_configured_plugin = failure.message.contains(phrases::NOT_ENABLED);
+        let is_file_itself_invalid =
+            failure.code == Code::DECLARATIVE_CONFIG_INVALID && !lacks_configured_plugin;
+        if is_file_itself_invalid
             || is_inconclusive(&failure.code)
             || whole_list.find_existing_failure(&conf.text).await.is_none()
         {

@@ -55,7 +55,8 @@ impl Kong {
         let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
         // Before 0.9, the file itself names the prefix.
-        if self.dialect().prepared_file.is_some() {
+        let takes_prefix_option = self.dialect().prepared_file.is_some();
+        if takes_prefix_option {
             args.extend(["-p", &*prefix]);
         }
 

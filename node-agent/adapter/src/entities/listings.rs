@@ -63,7 +63,9 @@ impl Kong {
     pub(crate) async fn read_root(&self, api: &AdminApi) -> Result<Root, Failure> {
         let version = match self.read_loaded_version(api).await {
             Ok(Some(version)) => version,
+            // `GET /` would only wait for the same silent API again.
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
+            // The version only serves the cache, so go on without both.
             Ok(None) | Err(_) => return api.root().await,
         };
 

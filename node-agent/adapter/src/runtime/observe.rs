@@ -115,6 +115,7 @@ impl Kong {
                         .await;
                     may_infer_version = !has_admin_api_failed(&observation);
                 } else {
+                    // Only a running Kong can tell that its database is back, so drop any outage.
                     self.runtime.database_outage().end();
                 }
             }
@@ -136,8 +137,8 @@ impl Kong {
 
         self.add_warnings(&mut observation);
 
-        // The APIs may have waited for a starting Kong. Its version is remembered by its workers,
-        // so look for them again.
+        // A Kong that was starting may have forked its workers during the requests above. The agent
+        // remembers the running version together with these workers, so read the processes again.
         let tree = match tree {
             Some(tree) if !tree.is_settled() => ProcessTree::of(self.prefix()).or(Some(tree)),
             tree => tree,

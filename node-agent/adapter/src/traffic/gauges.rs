@@ -58,8 +58,11 @@ pub(super) struct Demand {
 pub(super) enum Scraping {
     #[default]
     Never,
+    /// Every [`METRICS_INTERVAL`], but only once on an idle node.
     Seldom,
+    /// Like `Often` during a change, and otherwise every [`METRICS_INTERVAL`].
     OftenInChange,
+    /// Every [`METRICS_INTERVAL_IN_CHANGE`].
     Often,
 }
 
@@ -218,6 +221,7 @@ impl Readings {
 
         let in_flight = match self.idle_level {
             Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
+            // Without an idle level, the requests of clients cannot be told from the others.
             None => 0,
         };
         self.counts += Counts {
@@ -283,6 +287,7 @@ impl Readings {
         let Some(last) = self.last_scrape else {
             return true;
         };
+        // Scraping early or often helps only if Kong has counters to report.
         let lacks_baseline = self.lacks_baseline_for_new_workers(last);
         if lacks_baseline && last.has_counters && self.demand.scraping != Scraping::Seldom {
             return true;

@@ -69,7 +69,8 @@ fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
 /// Whether `entry` is a line for nginx that kctl has added.
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
     // With any value, only a key like `nginx_<block>_<directive>` yields a setting.
-    let is_nginx_key = !split_settings(&entry.key, "x").is_empty();
+    let any_value = "x";
+    let is_nginx_key = !split_settings(&entry.key, any_value).is_empty();
     is_nginx_key && conf.is_marked(entry)
 }
 
@@ -83,9 +84,8 @@ fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
 /// Whether further directives can be appended to the value of this line. That needs a value that is
 /// set, and that Kong uses as written: neither converted (`is_transformed`), nor from a vault.
 fn can_be_extended(entry: &Entry) -> bool {
-    !entry.is_transformed
-        && !has_vault_reference(&entry.value)
-        && !matches!(trimmed_value(entry).as_str(), "" | "NONE")
+    let is_unset = matches!(trimmed_value(entry).as_str(), "" | "NONE");
+    !entry.is_transformed && !has_vault_reference(&entry.value) && !is_unset
 }
 
 /// The user's line that would be in effect without ours.

@@ -305,6 +305,7 @@ impl PluginPlanner<'_> {
             }
             None => {
                 let is_surely_gone = self.is_gone() && !self.is_loaded_state_unknown();
+                // kctl does not remove a plugin that others have listed.
                 self.proven_list_matches_spec() && (self.is_foreign() || is_surely_gone)
             }
         }
@@ -391,7 +392,8 @@ impl PluginPlanner<'_> {
         self.observed.takeovers.gives_back(self.plugin, self.spec)
     }
 
-    /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1).
+    /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
+    /// ARCHITECTURE.md).
     fn plan_delete(&self) -> Option<Action> {
         let is_pausing = self
             .attempts

@@ -131,6 +131,7 @@ impl Recorder {
             .values()
             .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
         match self.pace(now) {
+            // `Compared` only stands for a slower pace here.
             Pace::Changed if has_ample_requests && !self.has_reloaded => Pace::Compared,
             pace => pace,
         }
@@ -195,6 +196,7 @@ impl Recorder {
         // Keep the watches at their beginning until the database is back.
         for active in self.watches.values_mut() {
             active.started_at = now;
+            // `None` tells the leader that the agent cannot count requests.
             active.watch.requests = self.can_count_requests.then_some(0);
         }
         if is_new_outage {
@@ -320,6 +322,7 @@ impl Recorder {
             has_old_workers: !sample.draining.is_empty(),
         };
         if self.lacks_database {
+            // `mark_as_outage` takes the length of the outage from that of the slice.
             slice.counts.ms = now.since(self.draft.timeline.until);
             mark_as_outage(&mut slice);
         }

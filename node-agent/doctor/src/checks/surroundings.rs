@@ -59,6 +59,7 @@ fn check_prepared_conf(facts: &Facts) -> Option<Finding> {
         Err(failure) if failure.code == Code::PREFIX_UNREADABLE => {
             Some(Finding::of(failure).fix("run this as root or as Kong's user"))
         }
+        // The advice below needs a kong.conf that can be read.
         Err(failure) if facts.conf().is_some() => {
             let verb = if facts.dialect.reload_method == ReloadMethod::Restart {
                 "start"

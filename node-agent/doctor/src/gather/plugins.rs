@@ -133,7 +133,8 @@ fn is_known_to_load(facts: &Facts, name: &str) -> bool {
         .iter()
         .flatten()
         .any(|failure| failure.plugin.as_deref() == Some(name));
-    let was_tested = facts.is_in_conf(name) && facts.load_failures.is_some();
+    let has_scratch_kong_run = facts.load_failures.is_some();
+    let was_tested = facts.is_in_conf(name) && has_scratch_kong_run;
     (facts.is_loaded(name) || was_tested) && !has_failed
 }
 
@@ -377,6 +378,7 @@ fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
 fn resolve_safely(path: &Path) -> Option<PathBuf> {
     match Place::resolve(path) {
         Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
+        // A path that cannot be resolved is reported as it is written.
         Err(_) => Some(path.to_owned()),
     }
 }

@@ -87,6 +87,7 @@ impl Place {
     /// # Errors
     /// Those of `open`.
     pub fn inside(directory: &Path) -> io::Result<Self> {
+        // `walk` takes this name last, so it has entered the directory by then.
         let mut names = vec![".".into()];
         names.extend(reversed_names(&std::path::absolute(directory)?));
         Self::walk(names)
@@ -141,6 +142,7 @@ impl Place {
                         owner,
                     });
                 }
+                // With an empty name, this reads the very link whose owner was just checked.
                 let target = readlinkat(&entry, "", Vec::new())?;
                 let target = Path::new(OsStr::from_bytes(target.as_bytes()));
                 remaining_names.extend(reversed_names(target));

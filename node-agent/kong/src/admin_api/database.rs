@@ -178,6 +178,7 @@ impl AdminApi {
             stream.write_all(&SSL_REQUEST).await?;
             stream.read_u8().await
         };
+        // Only the timeout counts. A connection that fails at once is no hang.
         timeout(SSL_REQUEST_TIMEOUT, handshake)
             .await
             .is_err()
@@ -215,6 +216,7 @@ impl AdminApi {
                 // The check records its result in `last_outage`, which is read below.
                 let _ = self.check_database().await;
             }
+            // A silent API cannot be asked, so rely on what is recorded already.
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
             _ => return response,
         }

@@ -66,6 +66,7 @@ impl SchemaStore {
                 continue;
             }
             let path = format!("/schemas/plugins/{plugin}");
+            // After a failure, the schema stays unknown, and the next call asks again.
             let Ok(Some(schema)) = api.get_optional(&path).await else {
                 continue;
             };

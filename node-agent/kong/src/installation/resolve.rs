@@ -87,6 +87,7 @@ pub fn with_absolute_lua_path(
     directory: &Path,
 ) -> Environment {
     let mut environment = environment.clone();
+    // Only a kong.conf that parses has a Lua path for the variable to override.
     let (Grammar::Conf(style), Ok(conf)) = (grammar, NodeConf::parse(conf, grammar)) else {
         return environment;
     };
@@ -125,7 +126,7 @@ pub fn check_plugin_files(
     let extras = link_dir
         .map(|dir| extras_of(dir, plugin))
         .unwrap_or_default();
-    // A library is loaded by its path, and not searched.
+    // The other extras are compiled libraries, which Lua does not look for on this path.
     for extra in extras.iter().filter(|extra| extra.ends_with(".lua")) {
         check_extra_is_found(lua_path, working_dir, root, plugin, extra)?;
     }

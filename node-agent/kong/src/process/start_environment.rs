@@ -147,7 +147,7 @@ pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Resul
         check_lists_all_plugins(value, wanted)?;
     }
 
-    // These variables are rejected whatever their value is.
+    // kctl writes these settings into kong.conf, so a variable with any value would hide its edits.
     let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     forbidden.extend(wanted.nginx().iter().map(|setting| variable(&setting.key)));
     if wanted.go_releases().next().is_some() {

@@ -149,6 +149,7 @@ impl<'a> PreflightRunner<'a> {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
         };
+        // Neither failure says that a plugin does not load, so `current` cannot explain it.
         if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
             return Err(failure);
         }
@@ -166,7 +167,7 @@ impl<'a> PreflightRunner<'a> {
     }
 
     /// A quicker test for self-contained releases. It skips bundled plugins and the system's
-    /// authorities, which take most of a start. Returns `None` if [`Self::test_change`] has to
+    /// CA certificates, which take most of a start. Returns `None` if [`Self::test_change`] has to
     /// decide.
     pub async fn test_without_bundled_plugins(
         &self,
@@ -186,8 +187,11 @@ impl<'a> PreflightRunner<'a> {
             .with_fewer_bundled_plugins(kept)?
             .without_system_authorities();
         match self.run_checks(&settings).await {
-            Err(failure) if failure.code != Code::KONG_HANGS => None,
-            result => Some(result),
+            Ok(checked) => Some(Ok(checked)),
+            // A hang has used up the time limit, and the full test would wait that long again.
+            Err(failure) if failure.code == Code::KONG_HANGS => Some(Err(failure)),
+            // What this test leaves out may have caused the failure, so the full test decides.
+            Err(_) => None,
         }
     }
 

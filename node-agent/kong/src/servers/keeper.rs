@@ -116,8 +116,8 @@ fn detach(server: &Server) -> io::Result<()> {
     let user = server
         .user()
         .ok_or_else(|| io::Error::other(format!("{RECORD_FILE} names no user")))?;
-    let runs_as_root = user.id == 0;
-    if !runs_as_root && geteuid().is_root() {
+    let server_runs_as_root = user.id == 0;
+    if !server_runs_as_root && geteuid().is_root() {
         set_thread_groups(&Vec::from_iter(
             user.groups.iter().copied().map(Gid::from_raw),
         ))?;
@@ -126,7 +126,7 @@ fn detach(server: &Server) -> io::Result<()> {
     }
 
     // Root must not run the keeper's copy, because other users may be able to replace it.
-    let mut keep = Command::new(if runs_as_root {
+    let mut keep = Command::new(if server_runs_as_root {
         OWN_PROGRAM.into()
     } else {
         server.keeper()
@@ -278,6 +278,7 @@ fn supervise(
         if let Some(exit_reason) = process.poll_exit(server, program) {
             break RunEnd::Exited(exit_reason);
         }
+        // The socket is in the home. It is also missing while the server is still starting.
         if socket.exists() {
             has_listened = true;
         } else if !has_home(server) {

@@ -86,10 +86,12 @@ impl<'a> Comparison<'a> {
 
     /// Only a request that a real client could make may stop the upgrade.
     fn highest_severity(&self) -> Severity {
+        // The rehearsal's Kong runs without plugins whose servers kctl does not start.
         let missing_plugins = &self.upgrade.new.unserved_plugins;
         let route_lacks_plugin = self
             .route
             .is_some_and(|route| !route.plugins.is_disjoint(missing_plugins));
+        // The rehearsal authenticates such a request itself, which no client can do.
         let is_consumer_without_credential = self.request.consumer_id().is_some();
         if route_lacks_plugin || is_consumer_without_credential {
             Severity::Warning

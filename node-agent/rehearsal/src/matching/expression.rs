@@ -81,6 +81,7 @@ impl<'a> Parser<'a> {
             }
             word = self.read_word()?;
         }
+        // These close the functions. A chain cannot end here, because the operator comes next.
         while self.skip(")") {}
         Some((word, case))
     }
@@ -144,6 +145,7 @@ fn parse_field(name: &str) -> Option<Field> {
         "net.protocol" => Field::Scheme,
         "http.host" => Field::Host,
         "http.path" => Field::Path,
+        // These two follow from the request's host and body.
         "http.headers.host" | "http.headers.content_length" => return None,
         _ => match name.strip_prefix("http.headers.") {
             Some(header) => Field::Header(header.to_lowercase().replace('_', "-")),

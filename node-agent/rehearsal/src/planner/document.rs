@@ -60,6 +60,7 @@ impl Contents {
 
         let mut document = json!({
             "_format_version": "3.0",
+            // Tells Kong to hash the passwords, which must not happen twice.
             "_transform": lookup.source.has_plain_passwords(),
         });
         for (kind, rows) in tables.0 {
@@ -149,6 +150,7 @@ impl Contents {
                 consumer: Some(id.clone()),
                 ..route.scope()
             };
+            // Those for everybody match this scope too, but are in the list already.
             configs.extend(
                 catalog
                     .matching(&scope)

@@ -98,6 +98,7 @@ impl Matchers {
         let test_same_fields = self.lists == rival.lists
             && self.header_count == rival.header_count
             && self.has_port == rival.has_port;
+        // For routes with different matchers, the routers agree only that more kinds win.
         if !test_same_fields {
             return self.count_kinds() > rival.count_kinds();
         }

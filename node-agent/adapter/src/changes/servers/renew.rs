@@ -77,7 +77,7 @@ impl Kong {
         }
 
         // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
-        // only those that no present worker uses.
+        // only those that no present worker uses: `renew` has reserved them for later workers.
         let unused = next
             .iter()
             .filter(|server| server.clients() == Clients::forked_after(&tree));
@@ -87,6 +87,7 @@ impl Kong {
     }
 
     fn write_servers_to_conf(&self, servers: &[Server]) -> Result<(), Failure> {
+        // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
         let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
         self.write_conf(&ConfChange {
             link_dir,

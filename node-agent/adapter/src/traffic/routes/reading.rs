@@ -34,7 +34,8 @@ impl Kong {
             .is_some_and(|age| age < RECENT_TRAFFIC)
         {
             self.traffic.routes().raise_need(Need::Traffic);
-            self.read_routes_if_due(&RouteWatches::new()).await;
+            let no_watches = RouteWatches::new();
+            self.read_routes_if_due(&no_watches).await;
         }
     }
 
@@ -58,6 +59,7 @@ impl Kong {
                 .routes()
                 .note_failure(watches, "Kong's settings cannot be read");
         };
+        // This Kong serves no clients, so an empty table is the complete answer.
         if !has_proxy(&prepared) {
             self.traffic.routes().replace_table(
                 RouteTable::default(),
@@ -119,6 +121,7 @@ impl Kong {
             let workspaces = self.read_stored_entities(prepared, kinds).await?;
             self.read_table(&workspaces, router, watches).await?
         };
+        // A skipped reading has left the old table in place, so the old version stays too.
         if outcome != Outcome::Skipped {
             self.traffic.routes().version = version;
         }
@@ -151,6 +154,8 @@ impl Kong {
         Ok(routes.replace_table(table, watches, &plugins))
     }
 
+    /// A value that changes with Kong's configuration. With `None`, only reading the routes shows
+    /// whether they have changed.
     async fn read_config_version(&self, prepared: &KongEnv) -> Option<Version> {
         match (prepared.home(), self.admin_api(prepared)) {
             (ConfigHome::Database, _) => None,

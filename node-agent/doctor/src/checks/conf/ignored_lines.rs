@@ -28,6 +28,7 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
 
         let edits = replace_lines(&setting.lines, setting.corrected_line());
+        // A line without a value gets no repair, because there is nothing to put into effect.
         findings.push(if setting.value.is_empty() {
             finding
         } else if conf.values.contains_key(key) {
@@ -83,6 +84,7 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
             ));
         }
     } else {
+        // Only other keys get a subject. The rules that link findings tell the two cases by that.
         finding = finding.about(key);
     }
     if key == "lua_package_path" {

@@ -6,8 +6,9 @@ use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
 
 use crate::logs::error_log::GATEWAY_ERRORS;
 
-/// Most routes that are kept apart. Further ones count under an empty label.
+/// Most routes that are kept apart. Further ones count under the label [`OTHER_ROUTES`].
 const MAX_ROUTES: usize = 20_000;
+const OTHER_ROUTES: &str = "";
 /// kctl counts the responses that are slower than each of [`TIME_BOUNDS_MS`]. Kong's histogram has
 /// other bounds, so each is rounded up to one of those. No response then seems slower than it was.
 const KONG_BOUNDS_MS: [u64; TIME_BOUNDS_MS.len()] =
@@ -54,7 +55,11 @@ impl ResponseCounters {
         if let Some(totals) = self.0.get_mut(route) {
             return totals.add(counter, value);
         }
-        let label = if self.0.len() < MAX_ROUTES { route } else { "" };
+        let label = if self.0.len() < MAX_ROUTES {
+            route
+        } else {
+            OTHER_ROUTES
+        };
         self.0
             .entry(label.to_owned())
             .or_default()

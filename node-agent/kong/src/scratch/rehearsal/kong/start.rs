@@ -192,14 +192,15 @@ impl Launch<'_> {
         if !has_plugin_thrown && let Some(failure) = find_init_failure(&kong.read_error_log()) {
             return Err(failure);
         }
-        let was_refused = self
+        let was_denied_network = self
             .seal
             .as_ref()
             .is_some_and(|seal| seal.count_refusals() > 0);
         match trace {
             Ok(trace) => Ok(Some(trace.worker)),
-            // A plugin hangs or crashes the worker. The first request will show that.
-            Err(Answer::TimedOut) if !was_refused => Ok(None),
+            // A plugin hangs or crashes the worker. The first request will show that. But if it was
+            // denied the network, the start has to fail, so that `start` reports that need.
+            Err(Answer::TimedOut) if !was_denied_network => Ok(None),
             Err(_) => Err(Failure::new(
                 Code::PREFLIGHT_FAILED,
                 "the scratch Kong does not answer",

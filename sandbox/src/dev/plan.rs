@@ -221,6 +221,7 @@ impl Plan {
         }
 
         let kept = entry_names(dir).map_err(|e| dir_fault(dir, &e))?;
+        // The empty name stands for `dir` itself, which needs the same mode.
         for subdir in ["", "bin", "log", "members", "nodes", "datastore"] {
             create_dir(&dir.join(subdir))?;
         }

@@ -167,6 +167,7 @@ fn route(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answe
         ["schemas", "plugins", name] => {
             allow_only(Method::GET, &|| schemas::plugin(node, "plugins", name))
         }
+        // This path shows only the schema of the plugin's `config`.
         ["plugins", "schema", name] => {
             allow_only(Method::GET, &|| schemas::plugin(node, "configs", name))
         }

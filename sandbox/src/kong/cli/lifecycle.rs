@@ -46,7 +46,8 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
         return Err(UNREACHABLE.into());
     }
     enterprise::check_licence(conf)?;
-    launch(conf, &prefix, None)?;
+    let yaml_file = None;
+    launch(conf, &prefix, yaml_file)?;
     output.print("Kong started");
     Ok(())
 }
@@ -81,6 +82,7 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
         .rewind()
         .and_then(|()| errors.read_to_string(&mut text))
         .map_err(failed)?;
+    // A real Kong's error begins with this position in its code.
     Err(format!("{}/kong/cmd/start.lua:99: {text}", lua::KONG_LUA))
 }
 

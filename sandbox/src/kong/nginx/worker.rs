@@ -121,6 +121,8 @@ impl Worker<'_> {
         let limit = self.cycle.shutdown_timeout.unwrap_or(Duration::MAX);
         let drained = async {
             servers.await;
+            // Upgraded connections, such as websockets, hold the worker too. `close` does not end
+            // them: it only lets `wait` return once they have ended.
             node.tunnels.close();
             node.tunnels.wait().await;
         };

@@ -94,7 +94,8 @@ impl Package {
     /// # Errors
     /// Also those of `sink`.
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
-        let read_error = |e| read_error(&e, "");
+        let no_entry = "";
+        let read_error = |e| read_error(&e, no_entry);
 
         // The first header tells whether the plugin is in Go or in Lua.
         let mut bytes = Vec::new();

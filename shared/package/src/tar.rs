@@ -20,6 +20,9 @@ const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 /// Bytes of one extended header: paths and attributes of one file, with room to spare.
 const MAX_EXTENSION: u64 = 256 * 1024;
 
+/// The path for a [`read_error`] that concerns no file of the archive.
+const NO_ENTRY: &str = "";
+
 /// Whether this is a tar header: its checksum is right.
 pub(super) fn is_header(block: &[u8]) -> bool {
     if block.len() != BLOCK || block.iter().all(|b| *b == 0) {
@@ -57,7 +60,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
     let mut overrides = Overrides::default();
     let mut block = [0; BLOCK];
     loop {
-        match fill(input, &mut block).map_err(|e| read_error(&e, ""))? {
+        match fill(input, &mut block).map_err(|e| read_error(&e, NO_ENTRY))? {
             BLOCK => {}
             0 => return Err(truncated("its list of files (there is no end mark)")),
             _ => return Err(truncated("a header")),
@@ -106,7 +109,7 @@ fn expect_only_zeros(input: &mut dyn Read) -> Result<(), Fault> {
     let mut buffer = [0; 4096];
     loop {
         // Reading on also lets the decompressor check its checksum.
-        let n = fill(input, &mut buffer).map_err(|e| read_error(&e, ""))?;
+        let n = fill(input, &mut buffer).map_err(|e| read_error(&e, NO_ENTRY))?;
         if buffer[..n].iter().any(|b| *b != 0) {
             return Err(corrupt("there is data after the end of the archive"));
         }
@@ -199,7 +202,7 @@ fn read_file(input: &mut dyn Read, path: &[u8], size: u64, tree: &mut Tree) -> R
 
     let padding_len = super::ustar::padding(size);
     let padding_read =
-        fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, ""))?;
+        fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, NO_ENTRY))?;
     if padding_read < padding_len {
         return Err(ends_early());
     }
@@ -228,7 +231,7 @@ fn read_extended_header(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, Faul
         )));
     }
     let mut bytes = vec![0; (size as usize).next_multiple_of(BLOCK)];
-    if fill(input, &mut bytes).map_err(|e| read_error(&e, ""))? < bytes.len() {
+    if fill(input, &mut bytes).map_err(|e| read_error(&e, NO_ENTRY))? < bytes.len() {
         return Err(truncated("an extended header"));
     }
     bytes.truncate(size as usize);

@@ -85,6 +85,7 @@ impl ConfigBuilder {
         let Kind::Record(record) = &field.kind else {
             return None;
         };
+        // Kong leaves a missing optional record out, so it generates nothing in it.
         if !field.required {
             return None;
         }

@@ -61,7 +61,8 @@ pub(super) fn resolve<'a>(
             "Kong has no plugin `{}`: it is not enabled on the node",
             entry.name
         );
-        report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, "", message);
+        let no_field = "";
+        report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, no_field, message);
         return Err(report.problems);
     };
     for (part, _) in entry

@@ -107,7 +107,8 @@ impl Node {
         match &self.kind {
             Kind::Plain(text) | Kind::Text(text) => Size::of_text(text),
             Kind::List(elements) => elements.iter().fold(Size::EMPTY, |size, element| {
-                size.with_child("", element.size())
+                let no_key = "";
+                size.with_child(no_key, element.size())
             }),
             Kind::Map(entries) => entries.iter().fold(Size::EMPTY, |size, (key, value)| {
                 size.with_child(&key.text, value.size())

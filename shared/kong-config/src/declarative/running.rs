@@ -158,6 +158,7 @@ impl SubjectGroup<'_> {
         for written in self.written {
             // Kong hides credentials that have expired, so their absence is no difference.
             let can_expire = written.fields.get("ttl").is_some_and(Value::is_number);
+            // Equal pairs are gone, so `find_difference` finds one for any partner.
             if let Some(loaded) = self.loaded.pop()
                 && let Some(kind) = find_difference(written, loaded, old_format, schemas)
             {
@@ -288,7 +289,8 @@ fn find_changed_fields(
     mut loaded: Map<String, Value>,
 ) -> Vec<String> {
     if let Some(schema) = schema {
-        // `build_writable` copies the values that Kong generated, so they are no difference.
+        // `build_writable` copies the values that Kong generated, so they are no difference. It
+        // fails only for a `****` that Kong has no value for, which is then compared as text.
         written = canonicalize(
             schema,
             &build_writable(schema, &written, Some(&loaded)).unwrap_or(written),

@@ -113,6 +113,7 @@ impl ConfigSet {
         }
     }
 
+    /// An entry that kctl has to create anew no longer counts, because its adopted entity is gone.
     fn is_adopted(&self, entry: &Entry) -> bool {
         entry
             .id

@@ -127,6 +127,7 @@ impl LoadedKeys {
         // handshakes, and needs no state on the member.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
 
+        // Building fails without trusted authorities, which is allowed.
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
             .build()
             .ok();

@@ -37,7 +37,7 @@ pub struct ServerOptions {
 
 impl ServerOptions {
     pub fn of(package: &Package) -> Self {
-        // A package in Go has only a valid file.
+        // Packing has validated the file, so the default only stands for a missing one.
         let options = package
             .file(SERVER_FILE)
             .and_then(|text| Self::parse(text).ok());
@@ -124,6 +124,7 @@ impl ServerOptions {
         if *self == Self::of(&package) {
             return Ok(package);
         }
+        // Kong reads the priority from the *dump*, the file that describes the plugin to it.
         if let Some(priority) = self.priority
             && let Some(dump) = Dump::of(&package)
         {

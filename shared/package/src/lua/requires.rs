@@ -57,8 +57,9 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
     let mut requires = Vec::new();
     for call in &calls {
         let name = &program.nodes[call.function];
+        let enclosing_function = name.context.result;
         let is_protected =
-            call.is_passed_to_pcall || protected_functions.contains(&name.context.result);
+            call.is_passed_to_pcall || protected_functions.contains(&enclosing_function);
         requires.push(Require {
             module: constants
                 .get(call.module)
@@ -97,7 +98,8 @@ fn read_call(program: &Program<'_>, kind: &Kind<'_>) -> Option<RequireCall> {
     })
 }
 
-/// Finds the functions that run only in a protected call, and returns their [`Kind::Result`]s.
+/// Finds the functions that run only in a protected call. A function is identified by its
+/// [`Kind::Result`] node, because the context of each node inside it names that one.
 fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut functions = Vec::new();
     let mut protected_variables = BTreeSet::new();

@@ -38,6 +38,7 @@ impl RouteCounts {
             100..400 => counts.successes = count,
             400..500 => counts.client_errors = count,
             500..600 => counts.server_errors = count,
+            // Not a status of HTTP, so nothing is counted.
             _ => return counts,
         }
         if matches!(status, 401 | 403) {
@@ -83,6 +84,7 @@ impl AddAssign for RouteCounts {
         self.denials = self.denials.saturating_add(more.denials);
         self.server_errors = self.server_errors.saturating_add(more.server_errors);
         self.upstream_errors = self.upstream_errors.saturating_add(more.upstream_errors);
+        // A shortcut: without timed answers, the remaining counters are all 0.
         if more.timed == 0 {
             return;
         }

@@ -148,6 +148,7 @@ impl Api {
         }
 
         let mut state = self.consensus.with_state(Clone::clone);
+        // A dry run has no log entry, so make up a position after the last change of a spec.
         let at = LogStamp {
             index: state.generation + 1,
             offset: 0,
@@ -209,6 +210,7 @@ impl Api {
         Box::pin(self.levels.require(command.level())).await?;
 
         match self.consensus.propose_by(vec![command], author).await {
+            // Each command has one outcome: its events, or the state machine's rejection.
             Ok(mut outcomes) => outcomes
                 .pop()
                 .ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?,

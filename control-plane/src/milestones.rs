@@ -47,6 +47,7 @@ pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Mi
     while applied.changed().await.is_ok() {
         consensus.with_state(|state| {
             advance(&mut seen, state, |operation, milestone, at| {
+                // A member that catches up also applies entries from before its start.
                 if at.is_some_and(|at| at >= member_started_at) {
                     report(operation, milestone);
                 }
@@ -103,7 +104,7 @@ fn advance(
 pub fn rollback_started_at(operation: &Operation) -> Option<Timestamp> {
     let rolls_back = match operation.phase {
         Phase::RollingBack | Phase::Failed | Phase::Compensated => true,
-        // An aborted removal had nothing to restore.
+        // An `Aborted` removal had nothing to restore; otherwise it would be `Compensated`.
         Phase::Aborted => operation.kind != OperationKind::Remove,
         Phase::Pending | Phase::Progressing | Phase::Paused | Phase::Succeeded => false,
     };

@@ -106,7 +106,7 @@ pub(super) fn ensure_agents_accept_files(
         return Ok(());
     };
     for node in operation.nodes() {
-        // The feature level says what an agent's version supports. Level 5 added both kinds of file.
+        // Agents accept a Go server's options and compiled libraries from feature level 5.
         if let Some(level) = sources.fleet.level(&node)
             && level < Level::FIVE
         {

@@ -19,10 +19,11 @@ use crate::Decision;
 /// The state in which the operation's rehearsal starts; `None` if no user would expect one.
 pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
     let policy = &operation.policy;
-    // Neither `--no-traffic-check` nor a rescue enforces the check.
-    let is_expected = policy.traffic == TrafficCheck::Enforce
-        && operation.undo_to.is_none()
-        && replaces_other_code(sources, operation);
+    // The traffic check is not enforced with `--no-traffic-check`, nor when leaving a
+    // release that does harm.
+    let is_checked_on_traffic = policy.traffic == TrafficCheck::Enforce;
+    let is_undo = operation.undo_to.is_some();
+    let is_expected = is_checked_on_traffic && !is_undo && replaces_other_code(sources, operation);
     if !is_expected || sources.state.feature_level < Level::FIVE {
         return None;
     }
@@ -93,12 +94,13 @@ pub(super) fn reduce_to_rehearsal(
             .hint(format!("when that is over: kctl group unhold {group}")));
     }
     let nodes = operation.nodes();
+    let no_siblings = &[];
     let node = choose_node(
         sources.state,
         sources.fleet,
         sources.now,
         operation,
-        &[],
+        no_siblings,
         nodes.iter(),
     )
     .map_err(|obstacle| reject(obstacle.reason()))?;
@@ -106,7 +108,7 @@ pub(super) fn reduce_to_rehearsal(
     operation.steps = runbook::rehearse(node);
     let policy = &mut operation.policy;
     policy.rehearsal_only = true;
-    // The node stands in for the first wave.
+    // Boot a scratch Kong on this node, as the first wave of a real upgrade would.
     policy.preflight = Preflight::Boot;
     // A pause would keep the plugin locked.
     policy.on_failure = OnFailure::Rollback;
@@ -143,6 +145,7 @@ pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
             &siblings,
             targets,
         );
+        // If no node fits, the dry run keeps the one that `reduce_to_rehearsal` chose.
         if let Ok(node) = choice {
             operation.steps = runbook::rehearse(node);
         }

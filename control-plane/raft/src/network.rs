@@ -57,7 +57,7 @@ word_enum! {
         Vote = "vote",
         PreVote = "pre-vote",
         Transfer = "transfer",
-        /// A snapshot is sent as a head and its pieces. This is the answer.
+        /// The answer to a snapshot, which is sent as a `Head` and then `Piece`s.
         Snapshot = "snapshot",
         Head = "head",
         Piece = "piece",

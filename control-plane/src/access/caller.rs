@@ -95,7 +95,8 @@ pub(super) fn credentials_required() -> Fault {
     .hint("kctl auth login URL, or set KCTL_TOKEN")
 }
 
-/// Rejects a caller with a lower role.
+/// Rejects a person with a lower role. Machines have no role, and pass: the access table has
+/// already decided which methods they may call.
 ///
 /// # Errors
 /// `ROLE_TOO_LOW`, `CREDENTIALS_REQUIRED`, and as [`caller`].
@@ -203,6 +204,7 @@ pub fn ensure_artifact_allowed(
     digest: &Digest,
 ) -> Result<(), Fault> {
     let Some(node) = caller.node() else {
+        // Only nodes are limited to the artifacts of their spec.
         return Ok(());
     };
     if state.nodes.contains_key(node) && is_in_spec(state, node, digest) {

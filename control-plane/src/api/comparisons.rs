@@ -129,6 +129,7 @@ fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupN
 /// The feature level that an agent needs for the question, and for which part of it. An older agent
 /// would ignore that part.
 fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
+    // Assumptions are schemas and routes that Kong will have only by the time of the change.
     if !question.assumptions.is_empty() {
         Some((Level::FIVE, "comparing with coming releases and routes"))
     } else if question.blind {
@@ -195,6 +196,7 @@ impl Api {
                     let comparison = &answer.comparison;
                     let is_valid_change =
                         comparison.problems.is_empty() && !comparison.changes.is_empty();
+                    // The nodes before this one have already failed to answer.
                     let other_nodes = candidates[position + 1..].to_vec();
                     if question.in_files && is_valid_change && !other_nodes.is_empty() {
                         self.add_conflicts_of_other_files(other_nodes, question, &mut answer)

@@ -29,9 +29,11 @@ impl Api {
             // The cluster is in the requested state already, so the response has no operation.
             Decision::Satisfied => Ok(v1::OperationAccepted::default()),
             // The client has repeated a request that started this operation.
-            Decision::Known(id) => self
-                .publisher
-                .view(|sources| started_response(sources, &id, String::new())),
+            Decision::Known(id) => {
+                let no_note = String::new();
+                self.publisher
+                    .view(|sources| started_response(sources, &id, no_note))
+            }
             Decision::Start(operation) if dry_run => self.dry_run_operation(operation).await,
             Decision::Start(operation) => self.start_operation(operation).await,
         }
@@ -47,6 +49,7 @@ impl Api {
             ..
         } = operation;
         let no_new_signature = "";
+        // A *provisional* release is one that only dry runs have uploaded or used.
         self.publisher.view(|sources| {
             sources
                 .state
@@ -65,6 +68,7 @@ impl Api {
             let command = Command::StartOperation {
                 operation: operation.clone(),
             };
+            // Only a rejection matters, so nothing is read from the resulting state.
             self.dry_run(vec![command], |_| ()).await?;
         }
 
@@ -274,7 +278,8 @@ impl PluginService for Api {
     ) -> Result<Response<v1::ListPluginsResponse>, Status> {
         let group = self.accept_as_leader(request).await?.group;
         let mut plugins = self.publisher.view(|sources| sources.plugins());
-        plugins.retain(|p| group.is_empty() || p.group == group);
+        let wants_all_groups = group.is_empty();
+        plugins.retain(|p| wants_all_groups || p.group == group);
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
     }
 

@@ -11,6 +11,7 @@ use reqwest::Url;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
 const DEFAULT_STALLED_AFTER: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone, Deserialize)]
@@ -49,7 +50,7 @@ pub(crate) fn invalid(why: impl fmt::Display) -> Fault {
 fn read_file(key: &str, path: &Path) -> Result<String, Fault> {
     let text =
         std::fs::read_to_string(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
-    Ok(text.trim_start_matches('\u{feff}').into())
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).into())
 }
 
 impl WebhookConfig {
@@ -60,6 +61,7 @@ impl WebhookConfig {
             _ => return Err(invalid("needs either url or url_file")),
         };
 
+        // `Url::parse` would drop or escape inner whitespace, and so read two URLs as one.
         let text = Some(text.trim()).filter(|text| !text.contains(char::is_whitespace));
         let url = text
             .and_then(|text| Url::parse(text).ok())

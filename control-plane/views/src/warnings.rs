@@ -89,6 +89,7 @@ impl ViewSources<'_> {
         ))
     }
 
+    /// Warns if the cluster is below feature level 3, from which it checks releases on traffic.
     fn warn_of_unchecked_traffic(&self, operation: &Operation) -> Option<String> {
         if operation.kind == OperationKind::Remove || self.state.feature_level >= Level::THREE {
             return None;
@@ -104,6 +105,7 @@ impl ViewSources<'_> {
     /// no copy of them.
     fn warn_of_unrestored_configs(&self, operation: &Operation) -> Option<String> {
         let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
+        // `datastore` identifies a node's database, and is empty without one.
         let has_database = self
             .state
             .nodes_of(&operation.group)

@@ -153,6 +153,7 @@ fn plan_conclusion(
 
     Some(Command::ConcludeConfigs {
         group: group.clone(),
+        // All reports quote the same grant, because `report_of` accepts no other.
         answer: reports.first()?.grant,
         refused: reports
             .iter()

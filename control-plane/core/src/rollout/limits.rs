@@ -51,6 +51,7 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
     if !affects_clients || round.operation.purpose() == Purpose::Rescue {
         return None;
     }
+    // `None` means that a window is open now, or that the group has no windows.
     let opens_at = window::opens_at(&group.windows, round.now)?;
     let message = format!(
         "outside the maintenance windows of group {name}; the next one opens at {opens_at}; \
@@ -116,6 +117,7 @@ fn plan_forgetting_node(
     }
     let change = NodeChange::Forget {
         proof,
+        // The start of the agent, and the grant, that the proof comes from.
         answer: Some((record.boot, grant)),
     };
     Some(Command::ChangeNode {

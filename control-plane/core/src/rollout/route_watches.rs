@@ -96,6 +96,7 @@ pub fn list_changes<'a>(
         return Vec::new();
     };
     let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
+    let is_hybrid = !cluster.is_empty();
     // Configurations reach the whole hybrid cluster of the node that writes them. After an
     // election, that node may report later than this one, whose watch must not end meanwhile.
     let is_in_same_cluster = |applier: &NodeId| {
@@ -107,7 +108,7 @@ pub fn list_changes<'a>(
     let mut changes = Vec::new();
     for (name, group) in &state.groups {
         let is_own_group = *name == record.group;
-        if !is_own_group && cluster.is_empty() {
+        if !is_own_group && !is_hybrid {
             continue;
         }
         for operation in list_checked_operations(state, group) {
@@ -179,10 +180,12 @@ pub fn collect_scopes(all: impl IntoIterator<Item = RouteScope>) -> BTreeSet<Rou
     for scope in all {
         scopes.insert(scope);
         if scopes.len() > MAX_SCOPES {
-            return BTreeSet::from([RouteScope {
+            let some_requests_of_any_route = RouteScope {
+                route: None,
+                service: None,
                 is_partial: true,
-                ..RouteScope::default()
-            }]);
+            };
+            return BTreeSet::from([some_requests_of_any_route]);
         }
     }
     scopes
@@ -196,6 +199,7 @@ fn decode_scope(place: &str) -> RouteScope {
         match target.split_once('=') {
             Some(("route", route)) => scope.route = Some(route.to_owned()),
             Some(("service", service)) => scope.service = Some(service.to_owned()),
+            // Another target, such as a consumer, selects only some requests of the routes.
             _ => scope.is_partial = true,
         }
     }

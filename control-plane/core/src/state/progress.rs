@@ -526,6 +526,7 @@ pub(super) fn relapse(
             .get(node)
             .is_some_and(|entry| entry.verdict == Some(Verdict::Verified))
     };
+    // The steps of a rollback or a removal retry a node, and never count it as failed.
     if current.kind.must_succeed_everywhere()
         || failures.is_empty()
         || !failures.keys().all(is_verified)

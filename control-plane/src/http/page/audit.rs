@@ -65,7 +65,8 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let log = request.reads().audit(&AuditRequest::default());
     let dropped = log.count.saturating_sub(log.records.len() as u64);
 
-    // A search for an author finds machines too, unless it says otherwise.
+    // `by` is "people", "all" or absent. If it is absent, the records of machines show only in a
+    // search for an author (`who`).
     let only_people = query.by == "people" || (query.by.is_empty() && query.who.trim().is_empty());
     let (hidden, shown): (Vec<_>, Vec<_>) = log
         .records

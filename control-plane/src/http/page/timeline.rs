@@ -276,6 +276,7 @@ impl<'a> StepRow<'a> {
             .into_iter()
             .map(|node| {
                 let badge = StateBadge::new(&node.status);
+                // The bar of a node that never finished ends with its step.
                 let end = millis(&node.finished_at).or(millis(&step.finished_at));
                 NodeRow {
                     node,

@@ -66,7 +66,8 @@ pub(super) fn judge_nodes<'a>(
                 changed_at,
                 served_at,
             };
-            traffic.judge(round.state, change, &[])
+            let no_peers = &[];
+            traffic.judge(round.state, change, no_peers)
         })
         .collect()
 }
@@ -112,11 +113,14 @@ pub(in crate::rollout) fn check_watch_after_detach(
     for mut judged in judge_nodes(round, changed_at) {
         let traffic = judged.traffic;
         let effective_at = deleted_at.plus_ms(traffic.report.config_delay_ms);
+        // `judge_nodes` counts from the start of the removal, but this wait counts from the
+        // deletion.
         judged.served_at = effective_at;
         let watched_ms = round.now.since(effective_at);
         // Harm on a route is only reported, so a suspicion does not extend the wait.
+        let extends_wait = |_suspected: Harm| false;
         if is_watch_open(&traffic, changed_at, effective_at, round.now)
-            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, |_| false)
+            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, extends_wait)
         {
             return Some(waiting_on_traffic(round, traffic.node, deleted_at));
         }

@@ -107,7 +107,8 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
     let Some(operation) = state.operations.get(id) else {
         return;
     };
-    if operation.current_step().is_some() || !has_managed_configs(state, operation) {
+    let has_steps_left = operation.current_step().is_some();
+    if has_steps_left || !has_managed_configs(state, operation) {
         return;
     }
     let Some(group) = state.groups.get_mut(&operation.group) else {

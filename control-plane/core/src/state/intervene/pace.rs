@@ -49,6 +49,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
             format!("operation {id} is not paused"),
         ));
     };
+    // A step has a reaction only if more nodes have failed than the policy tolerates.
     let failed_step = operation
         .current_step()
         .filter(|step| operation.reaction_to_failures(step).is_some());
@@ -98,7 +99,8 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
     // Ephemeral nodes may enter a finished wave while it is paused.
     let may_be_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
     let is_finished = may_be_refilled || !wave.has_open_nodes();
-    if !is_finished || operation.reaction_to_failures(wave).is_some() {
+    let has_too_many_failures = || operation.reaction_to_failures(wave).is_some();
+    if !is_finished || has_too_many_failures() {
         return false;
     }
     match &operation.interventions.hold {

@@ -60,7 +60,9 @@ pub enum Command {
     RegisterNode {
         node: NodeId,
         group: GroupName,
+        /// The random id of the agent's installation.
         nonce: String,
+        /// The number of this start of the agent.
         boot: u64,
         facts: NodeFacts,
     },
@@ -71,6 +73,7 @@ pub enum Command {
         plugin: PluginName,
         /// Their versions, by digest.
         releases: BTreeMap<Digest, String>,
+        /// The user accepts that the next undo becomes impossible.
         gives_up_undo: bool,
         reason: String,
     },
@@ -92,7 +95,7 @@ pub enum Command {
         step: usize,
         node: NodeId,
     },
-    /// Stores the report of `rehearser`. Without one, the report says why no node rehearsed.
+    /// Stores the report of `rehearser`. If that is `None`, the report says why no node rehearsed.
     ConcludeRehearsal {
         operation: OperationId,
         step: usize,

@@ -116,6 +116,7 @@ fn parse_window(text: &str) -> Option<Window> {
     let (from, to) = span.split_once('-')?;
     let from = parse_time_of_day(from)?;
     let to = parse_time_of_day(to)?;
+    // 24:00 may end a window, but not begin one.
     if words.next().is_some() || from == DAY_MINUTES {
         return None;
     }

@@ -80,6 +80,7 @@ impl<'a> NodeRoutes<'a> {
         if !self.report.are_statuses_delayed {
             return self.measured_at;
         }
+        // Requests after the last span may be counted, but their statuses are not known yet.
         let latest = self
             .all
             .spans
@@ -110,6 +111,7 @@ impl<'a> NodeRoutes<'a> {
         // Keep only the time since the share of errors last rose or fell (*turned*).
         for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
             let since_turn = past::cut_at_last_turn(past, symptom);
+            // One or two failed answers are too few to replace the longer past.
             if !past::is_stray(since_turn, symptom) {
                 past = since_turn;
             }
@@ -211,6 +213,7 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
         _ => "its routes".to_owned(),
     };
     findings.extend(of_total.into_iter().map(|finding| locate(finding, &place)));
+    // For the whole node, `find_rises` skips the statuses, which have their own test.
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
     findings
 }
@@ -252,10 +255,11 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
         return Vec::new();
     }
 
+    let no_reverted_periods = &[];
     let timelines: Vec<_> = change
         .peers
         .iter()
-        .map(|peer| peer.build_timeline(&[]))
+        .map(|peer| peer.build_timeline(no_reverted_periods))
         .collect();
     let peers: Vec<_> = timelines
         .iter()
@@ -274,7 +278,8 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     };
     let mut findings = Vec::from_iter(shares::find_server_errors(change));
     findings.extend(shares::find_rejections(change));
-    // A single client on one node can outweigh all others of a few routes, so peers cannot tell.
+    // Ignore 4xx that only answer additional requests. Peers cannot reveal those here: on a few
+    // routes, a single client of one node can outweigh all others.
     findings.retain(|finding| finding.harm != Harm::Rejections || !shares::is_wave_of_bots(change));
     findings
 }

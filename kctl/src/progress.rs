@@ -38,7 +38,8 @@ pub use waits::{WaitThrottle, is_ordinary};
 /// How often to check whether a wait has become long enough to print, while no update arrives.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Global like standard error, on which the findings of a rehearsal were printed.
+/// Whether this process has printed the findings of a rehearsal, so that [`verdict`] need not
+/// repeat them.
 static HAS_SHOWN_FINDINGS: AtomicBool = AtomicBool::new(false);
 
 /// The operation is paused after the step that `--step` named.
@@ -292,7 +293,7 @@ impl ProgressMode<'_> {
         match self {
             Self::Bars(bars) => bars.print_above(print),
             Self::Lines(_) | Self::Nothing => print(),
-            // Its shared lines have them.
+            // `BatchLines` has already printed the findings.
             Self::Batch(_) => HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed),
             // The JSON of the operation has them.
             Self::Json => {}

@@ -78,7 +78,8 @@ impl<'a> Sources<'a> {
 
     /// The files that the plugin requires by a constant name, on any path.
     pub fn reachable_files(&self) -> BTreeSet<&'a str> {
-        self.reachable_by(|_, _| true)
+        let every_require = |_file: &str, _: &Require| true;
+        self.reachable_by(every_require)
     }
 
     /// The files that the plugin cannot work without. A `require` inside a function counts only in

@@ -105,6 +105,7 @@ impl FetchedSources {
             .position(|source| !self.is_library(source))
         {
             None => return FirstSource::NoPlugin,
+            // The command already begins with a plugin.
             Some(0) => {}
             Some(_) => self.move_libraries_behind_plugins(),
         }
@@ -141,6 +142,7 @@ impl FetchedSources {
         };
         match error.code {
             Code::NO_PLUGIN_FOUND => Content::Library,
+            // Packing raises these errors only after it has found a plugin.
             Code::MULTIPLE_PLUGINS
             | Code::NAME_UNKNOWN
             | Code::PLUGIN_BUNDLED

@@ -51,7 +51,9 @@ pub async fn run(
     args: AuditArgs,
 ) -> Outcome {
     if let Some(AuditCommand::Verify { file: Some(file) }) = &args.command {
-        return verify_and_print(printer, read_records(file)?, None);
+        // Only the control plane knows where the chain should end.
+        let expected_end = None;
+        return verify_and_print(printer, read_records(file)?, expected_end);
     }
 
     let client = ctx()?.client;
@@ -66,7 +68,8 @@ pub async fn run(
         return verify_and_print(printer, response.records, Some(end));
     }
 
-    let since_ms = args.since.map_or(0, millis);
+    let any_age = 0;
+    let since_ms = args.since.map_or(any_age, millis);
     let request = AuditRequest {
         plugin: args.plugin,
         operation: args.operation,

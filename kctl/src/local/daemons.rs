@@ -179,6 +179,7 @@ impl Daemons {
             node.is_ok_and(|node| node.has_newest_spec)
         };
         wait_for_start(&self.client, has_reported).await?;
+        // The agent's thread sends these facts before the agent connects, so they are present.
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
@@ -232,7 +233,9 @@ impl EmbeddedAgent {
                 network: self.network,
                 rejection,
             };
-            entry::run(self.config, ports, CancellationToken::new()).await
+            // The `select!` below stops the agent by dropping it.
+            let never_cancelled = CancellationToken::new();
+            entry::run(self.config, ports, never_cancelled).await
         };
         tokio::select! {
             result = agent => result.map(|()| DaemonEnd::Stopped),

@@ -32,6 +32,8 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
     match error.kind() {
         ErrorKind::InvalidSubcommand => guess_command(root, line, known.len() + 1),
         ErrorKind::UnknownArgument => guess_arguments(root, line, &known, &find_rejected(error)?),
+        // clap takes `--version 1.2` for its own flag, and finds too many values in
+        // `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => {
             guess_arguments(root, line, &known, "--version")
         }
@@ -55,6 +57,7 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
 
     let readings = list_readings(root, line, count);
     let fitting = select_fitting(root, &readings);
+    // `READING_VERBS` are those of read-only commands, for which a wrong guess does no harm.
     if let [(Fit::Exact, only)] = fitting.as_slice()
         && READING_VERBS.contains(&only.find_command(root).get_name())
     {

@@ -65,9 +65,10 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     renamer.ensure_own_files_can_move()?;
     // First try to rename constants such as `PLUGIN_NAME` too. That fails if such a constant also
     // names a shared dictionary, for example. Then rename only the modules.
+    let no_constant_edits = Edits::new();
     let renamed = renamer
         .apply(renamer.plan_constant_edits())
-        .or_else(|_| renamer.apply(Edits::new()))?;
+        .or_else(|_| renamer.apply(no_constant_edits))?;
 
     // Keep track of the user's path for each file, so that messages can name it.
     for (path_in_package, _) in &mut loaded.origins {
@@ -489,6 +490,8 @@ fn apply_edits(source: &[u8], file: usize, edits: &Edits) -> Vec<u8> {
         byte: 0,
     };
     for (place, edit) in edits.range(start..end) {
+        // `min` keeps the range valid if this edit begins inside the bytes that the last one
+        // deleted.
         result.extend(&source[copied_up_to.min(place.byte)..place.byte]);
         result.extend(edit.new_text.as_bytes());
         copied_up_to = place.byte + edit.bytes_to_delete;

@@ -94,6 +94,7 @@ impl Server {
     }
 
     pub fn directory(path: &Path) -> Self {
+        // Collecting the components drops a trailing slash, which a label must not have.
         let path: PathBuf = std::path::absolute(path)
             .unwrap_or_else(|_| path.into())
             .components()

@@ -23,7 +23,8 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
     if let Some(list) = kong_conf.misread_list() {
         return Err(conf_error(list.error(), &args.conf));
     }
-    if conf.get(key).is_some() {
+    let has_effective_line = conf.get(key).is_some();
+    if has_effective_line {
         return Ok(());
     }
     if let Some(line) = kong_conf
@@ -41,7 +42,8 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
             .hint(format!("nothing was changed; kctl conf get --conf {path}"))
             .into());
     }
-    // Whether Kong reads `custom_plugins` depends on its version.
+    // Whether Kong reads `custom_plugins` depends on its version, so only a missing `--kong` leaves
+    // a doubt.
     if args.kong.is_some() {
         return Ok(());
     }

@@ -61,6 +61,7 @@ pub async fn wait_and_print(
     report.result = Some(own_revision.clone());
 
     if let Some(harm) = &own_revision.harm {
+        // Programs still get the report. People get only the note below, so the report has no text.
         if !ctx.printer.is_table() {
             ctx.printer
                 .print_report(&inline_json(&report), &name, String::new)?;
@@ -98,6 +99,8 @@ async fn wait_for_newest_revision(
 ) -> Outcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
+    // The throttle tells waits apart by stage, but this command has only one.
+    let only_stage = "";
     let mut last_message = String::new();
     let mut throttle = WaitThrottle::without_bars(flow.timeout);
 
@@ -123,7 +126,7 @@ async fn wait_for_newest_revision(
                     eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
                 }
                 ProgressStyle::Auto | ProgressStyle::Plain
-                    if throttle.should_print_update("", wait) =>
+                    if throttle.should_print_update(only_stage, wait) =>
                 {
                     note!("… {}", wait.message)
                 }

@@ -104,6 +104,7 @@ async fn enable_on_route(plan: &Plan, http: &reqwest::Client) -> Outcome {
         )))
     };
 
+    // Kong's own Status API is the upstream, so the demo needs no other server.
     let upstream = format!("{}/status", first.status);
     post("/services", json!({"name": "sample", "url": upstream})).await?;
     post(

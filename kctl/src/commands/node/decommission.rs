@@ -104,15 +104,19 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
         if view.leaving.is_none() && is_rejected {
             return Ok(());
         }
-        if view.leaving.is_none() && view.state == NodeState::Live && !view.group.is_empty() {
+        // A node that the cluster has just forgotten may still look live, but has no group.
+        let is_registered = !view.group.is_empty();
+        if view.leaving.is_none() && view.state == NodeState::Live && is_registered {
             let message = format!("the decommission of node {} was cancelled", args.node);
             return Err(Fault::new(Code::SUPERSEDED, message)
                 .hint("kctl audit")
                 .into());
         }
 
+        // Each message counts as a stage of its own, so the throttle prints it at most once.
+        let no_blocking_node = "";
         if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
-            && throttle.should_print(&condition.message, &Code::IN_PROGRESS, "")
+            && throttle.should_print(&condition.message, &Code::IN_PROGRESS, no_blocking_node)
         {
             eprintln!("… {}: {}", args.node, condition.message);
         }

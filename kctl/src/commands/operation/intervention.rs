@@ -123,6 +123,7 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
     let views =
         batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.intervention.id, &views)?;
+    // `refused` has the plugin's configurations that Kong would not take back.
     let is_restored = views
         .iter()
         .all(|view| view.phase == Phase::Aborted && view.refused.is_empty());

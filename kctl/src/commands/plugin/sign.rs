@@ -86,6 +86,7 @@ fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
         return Ok(key);
     }
 
+    // Each conversion consumes its box, so the attempt with a password parses the text again.
     let read = || SecretKeyBox::from_string(&text);
     let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
     plain

@@ -59,6 +59,7 @@ fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
         return printer.render_table(&plugin_table(&view.plugins, &view.nodes, wide));
     }
 
+    // A plugin's `Reach` says on how many of its nodes it runs.
     let all = Reach::all(&view.plugins, &view.nodes);
     let stages = count_states(all.iter().map(Reach::stage));
     let mut out = format!("{}: {stages}\n", plural::count(all.len(), "plugin"));
@@ -67,8 +68,8 @@ fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
         .filter(|reach| !reach.is_running_everywhere() || !reach.plugin.operation.is_empty())
         .map(|reach| reach.plugin.clone())
         .collect();
-    if let Some(first) = exceptions.chunks(limit).next() {
-        out.push_str(&printer.render_table(&plugin_table(first, &view.nodes, wide)));
+    if let Some(shown) = exceptions.chunks(limit).next() {
+        out.push_str(&printer.render_table(&plugin_table(shown, &view.nodes, wide)));
     }
     out + &count_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
 }

@@ -16,6 +16,8 @@ impl DiffOutput {
     pub fn render(&self) -> String {
         let details = self.list_details();
         if !self.problems.is_empty() {
+            // Instead of a summary, `outcome` says whether anything was changed before the
+            // problems.
             return fold(&join_lines(&details)) + self.outcome;
         }
         self.render_with_summary(details)
@@ -81,6 +83,7 @@ impl DiffOutput {
         let plugins = self.count_plugin_changes().join(", ");
         let configs = self.count_config_changes().join(", ");
         let unchanged = format!("{} as in Kong", self.unchanged);
+        // As one step of a command that also changes plugins, the line must name its subject.
         let title = if self.is_one_step {
             "Configurations: "
         } else {
@@ -236,6 +239,7 @@ fn describe_removal(removal: &Removal) -> String {
             ", with its {} in Kong",
             plural::count(count, "configuration")
         ),
+        // Their number is unknown.
         None => ", with all its configurations in Kong".to_owned(),
     };
     format!(
@@ -255,6 +259,7 @@ fn describe_change(change: &ConfigChange) -> Vec<String> {
         lines.push(match sign {
             '~' => format!("    {}: {} → {}", field.path, field.old, field.new),
             '+' => format!("    {}: {}", field.path, field.new),
+            // A deletion lists no fields.
             _ => continue,
         });
     }

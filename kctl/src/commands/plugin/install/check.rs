@@ -60,7 +60,9 @@ pub async fn prepare(
             instances::prepare_instance_upgrade(ctx, &source, loaded, &options.request).await?;
         loaded.package =
             libraries::drop_unwanted_loaders(ctx, loaded.package, &options.request).await?;
-        let own_options = ServerOptions::of(&loaded.package);
+        // A plugin in Go inherits server options that its sources do not set. A signature of the
+        // sources does not cover those, which the error below explains.
+        let options_in_sources = ServerOptions::of(&loaded.package);
         loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
         let package = &loaded.package;
         if is_brief && describe_particulars(package).is_empty() {
@@ -69,7 +71,9 @@ pub async fn prepare(
             print_contents("packed", package);
         }
         let signature = sign::find_signature(options.signature.as_deref(), &source, package)
-            .map_err(|error| go_server::explain_signature_error(error, &own_options, package))?;
+            .map_err(|error| {
+                go_server::explain_signature_error(error, &options_in_sources, package)
+            })?;
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         candidates.push(Candidate { loaded, signature });
     }
@@ -89,12 +93,14 @@ pub async fn check_for_group(
     let lint = &options.lint;
     let kongs = match lint.kong {
         Some(kong) => vec![kong.into()],
+        // No version of Kong is needed, so do not ask the cluster for them.
         None if lint.no_lint => Vec::new(),
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
     let mut summaries = Vec::new();
     for Candidate { loaded, .. } in &candidates {
         let reports = match source::lint_silently(loaded, lint, &kongs) {
+            // With several plugins, the error must say which one has failed.
             Err(CliError::Fault(mut fault)) if candidates.len() > 1 => {
                 fault.message = format!("{}: {}", loaded.package.plugin, fault.message);
                 return Err(fault.into());

@@ -86,7 +86,7 @@ pub fn build_document(plugin: &PluginName, config: &Value, schema: Option<&Schem
     json!({
         "_format_version": "3.0",
         // Kong resolves the hosts of services at its start, so this one is an address. Nothing
-        // connects to it: the stub gets every request.
+        // connects to it: kctl's fake upstream gets every request.
         "services": [{"id": SERVICE_ID, "name": NAME, "host": "127.0.0.1", "port": 80}],
         "routes": [{
             "id": ROUTE_ID,
@@ -110,10 +110,11 @@ fn is_required(schema: &Schema, field: &str) -> bool {
 /// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin may
 /// have a field named `config`.
 pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
-    let lacks_field = schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
+    let has_no_field_named_config =
+        schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
     let has_one_field = config.as_object().is_some_and(|fields| fields.len() == 1);
     let inner = &config["config"];
-    if lacks_field && has_one_field && inner.is_object() {
+    if has_no_field_named_config && has_one_field && inner.is_object() {
         inner.clone()
     } else {
         config.clone()

@@ -122,6 +122,7 @@ fn print_outcome(
                 println!("⚠ {sentence}; Kong may start");
             }
         },
+        // This failure does not show that a plugin is missing or broken, so Kong may start.
         Err(Obstacle::Other(fault)) => {
             eprintln!(
                 "⚠ {fault}\n  {}\n  Kong starts with the present files and kong.conf",
@@ -246,11 +247,11 @@ pub async fn prepare_node(
     config: &Config,
     options: &BootGateOptions,
 ) -> Result<BootOutcome, Obstacle> {
-    // Change nothing while an agent or Kong runs.
     let kong_config = config.kong()?;
     if options.next_step == NextStep::Exits {
         stale_sockets::remove_all(&kong_config.prefix).await;
     }
+    // Change nothing else while an agent or Kong runs.
     let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
             return check_beside_agent(config).map(BootOutcome::unchanged);
@@ -360,6 +361,7 @@ async fn install_plugins(
     });
     let has_conf_changed = match kong.configure_next_start(&wanted).await {
         Ok(has_conf_changed) => has_conf_changed,
+        // Kong has started since the check in `prepare_node`.
         Err(failure) if failure.code == Code::KONG_RUNNING => {
             return Ok(BootOutcome::unchanged(failure.message));
         }

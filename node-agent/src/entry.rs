@@ -99,7 +99,8 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
         prefix = %kong.prefix.display(),
         "the Kong of this node"
     );
-    // A Kong that was never started has no prefix, so there is nothing to lock.
+    // Keep other agents away from this Kong. If it was never started, it has no prefix yet, and
+    // this locks nothing.
     let _prefix_lock = DirectoryLock::acquire(&[&kong.prefix])?;
     let gateway = Arc::new(Kong::new(kong));
 
@@ -111,6 +112,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
     let ports = Ports {
         gateway: gateway.clone(),
         network: Arc::new(Tcp),
+        // No receiver is needed: the session logs each rejection itself.
         rejection: Default::default(),
     };
     run(config.clone(), ports, shutdown).await?;

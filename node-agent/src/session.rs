@@ -177,6 +177,7 @@ impl Session {
                     search.record_success(&url);
                     failures = 0;
                 }
+                // Ask for a new certificate, if the agent has a join token.
                 SessionEnd::Unauthenticated(_) => {
                     shutdown
                         .run_until_cancelled(Box::pin(self.certificates.rejoin()))
@@ -201,9 +202,10 @@ impl Session {
     /// Builds the first message of a stream.
     fn hello(&self, instance: u64) -> AgentBody {
         let accepted = self.accepted.borrow().clone();
+        let no_spec_yet = (0, 0);
         let (epoch, generation) = accepted
             .as_ref()
-            .map_or((0, 0), |spec| (spec.epoch, spec.generation));
+            .map_or(no_spec_yet, |spec| (spec.epoch, spec.generation));
         let status = self.status.borrow().clone();
         AgentBody::Hello(pb::Hello {
             node: self.identity.node.clone(),
@@ -380,6 +382,7 @@ impl From<pb::Refused> for SessionEnd {
     fn from(pb::Refused { code, message }: pb::Refused) -> Self {
         let fault = Fault::new(Code::parse(&code), message).hint(format!("kctl explain {code}"));
         match fault.code {
+            // Joining again with a token may cure these.
             Code::CERTIFICATE_REVOKED | Code::WRONG_GROUPING => Self::Unauthenticated(fault),
             _ => Self::Refused(fault),
         }

@@ -119,7 +119,10 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
                 .map_err(failed(path))
         }),
         Repair::Owner { path, user } => {
-            change_prefix_owner(path, &Rights::of_owner((*user, *user))).map_err(failed(path))
+            // The group comes from the user's account, if there is one.
+            let fallback_group = *user;
+            change_prefix_owner(path, &Rights::of_owner((*user, fallback_group)))
+                .map_err(failed(path))
         }
         Repair::RemoveFile(path) => match guarded::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
@@ -127,6 +130,7 @@ fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
         },
         Repair::Continue(pid) => signal(*pid, Signal::CONT),
         Repair::End(pids) => pids.iter().try_for_each(|pid| signal(*pid, Signal::TERM)),
+        // `Repairer` carries these out.
         Repair::List { .. } | Repair::Lines(_) | Repair::Load | Repair::Migrate => Ok(()),
     }
 }
@@ -207,6 +211,7 @@ impl<'a> Repairer<'a> {
     fn edit_conf(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
         let mut edits = Vec::new();
         let mut change = ConfChange {
+            // Keep kctl's own entry in the Lua path.
             link_dir: self.file.conf.link_dir(&self.managed_path),
             ..ConfChange::default()
         };
@@ -225,6 +230,7 @@ impl<'a> Repairer<'a> {
             text = self.correct_follow_up_mistakes(text);
         }
 
+        // If one repair adds a name and another removes it, the name stays.
         change.remove.retain(|name| !change.add.contains(name));
         // Kong may have ignored the corrected line so far, and loaded its default, `bundled`. Keep
         // these plugins enabled.

@@ -60,7 +60,7 @@ impl Rights {
             return None;
         }
 
-        // Any user has all capabilities in a user namespace of its own.
+        // Ignore the capabilities of another user namespace: any user can create one and have all.
         let capabilities = match status.capamb {
             Some(bits) if bits != 0 && shares_user_namespace(pid) => bits,
             _ => 0,

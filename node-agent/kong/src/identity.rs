@@ -179,6 +179,7 @@ impl Identity {
                 group: names.next().and_then(find_group).unwrap_or(account.group),
                 ..account
             },
+            // `nobody` is nginx's own default.
             None => Rights::of_account("nobody").unwrap_or_else(|| self.rights.clone()),
         }
     }
@@ -203,7 +204,8 @@ fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> O
     }
     // The packaged unit exists even if another supervisor starts Kong, perhaps as another user. So
     // it wins over the record of the last master only if systemd uses it.
-    let packaged = Unit::of(prefix, None)?;
+    let no_running_master = None;
+    let packaged = Unit::of(prefix, no_running_master)?;
     (last_master.is_none() || packaged.is_in_use()).then_some(packaged)
 }
 
@@ -232,6 +234,7 @@ impl KongPaths<'_> {
             paths.extend([self.prefix, self.conf, self.bin]);
             paths.extend([self.conf, self.bin].into_iter().filter_map(Path::parent));
         }
+        // For a link, the owners of both the link and its target count.
         let files = paths
             .into_iter()
             .flat_map(|path| [fs::symlink_metadata(path), fs::metadata(path)]);

@@ -68,6 +68,7 @@ impl Settings {
             Some(file) => read_table(file)?,
             None => Table::new(),
         };
+        // Containers come and go, so the cluster may forget this node once it stays silent.
         keys.insert("ephemeral".into(), true.into());
         apply_variables(&mut keys, variables)?;
 
@@ -239,6 +240,7 @@ fn take_join_token(
             token.parse::<Token>()?;
             Ok(Some(token.to_owned()))
         }
+        // A token also names the members, so it is optional only if their addresses are given.
         None if keys.contains_key("control_plane") => Ok(None),
         None => Err(
             invalid("neither KCTL_JOIN_TOKEN nor KCTL_SERVER is set".into())

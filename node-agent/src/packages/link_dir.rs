@@ -121,7 +121,8 @@ impl Packages {
         {
             return Ok(None);
         }
-        self.build_link_dir(number, wanted, target_kind, &BTreeMap::new())
+        let no_stubs = BTreeMap::new();
+        self.build_link_dir(number, wanted, target_kind, &no_stubs)
             .map(Some)
     }
 
@@ -362,7 +363,8 @@ impl Packages {
             // Only a temporary test Kong loads it, so it need not survive a power cut.
             return fs::rename(&draft, link_dir);
         }
-        sync_dirs(&draft, None)?;
+        let no_extra_dir = None;
+        sync_dirs(&draft, no_extra_dir)?;
         durable::rename("gen.release", &draft, link_dir)
     }
 

@@ -47,6 +47,7 @@ impl Kong {
                 continue;
             };
 
+            // A recent call has already timed out below, so do not wait again.
             if self.traffic.has_hung_workers() {
                 return;
             }
@@ -73,6 +74,7 @@ impl Kong {
             return checks.await;
         }
         match self.unless_unresponsive(prepared, checks).await {
+            // Crashing workers break connections instead of hanging, which counts as no answer too.
             Some(Err(failure))
                 if failure.code == Code::ADMIN_API_UNREACHABLE && self.traffic.has_crashes() =>
             {

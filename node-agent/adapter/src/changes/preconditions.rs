@@ -87,7 +87,8 @@ impl Kong {
             return if missing.is_empty() {
                 Ok(())
             } else {
-                Err(in_use_failure(&missing, &declared.place, None))
+                let no_advice = None;
+                Err(in_use_failure(&missing, &declared.place, no_advice))
             };
         }
 
@@ -116,6 +117,7 @@ impl Kong {
             return Ok(());
         }
         tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
+        // The uses only improve the advice, so a failure to read them is ignored.
         let uses = api.find_uses(&missing).await.unwrap_or_default();
         Err(in_use_failure(
             &missing,

@@ -20,6 +20,7 @@ use super::server_groups::ServerGroups;
 pub(crate) struct ChangeState {
     /// Allows one change at a time.
     change_lock: tokio::sync::Mutex<()>,
+    /// Ends a change's wait for its *proof*, the check that the new workers run the plugins.
     proof_given_up: Notify,
     passed_nginx_test: Mutex<Option<PassedTest>>,
     reloads: AtomicU64,

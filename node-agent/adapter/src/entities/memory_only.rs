@@ -142,6 +142,7 @@ impl Kong {
             return Ok(());
         };
 
+        // Kong calls a plugin "enabled" if it has a configuration.
         let mut used = api.root().await?.enabled;
         used.retain(|name| wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
         if used.is_empty() {
@@ -211,6 +212,7 @@ async fn refresh_scan(
 ) -> Option<Scan> {
     let hash = api.configuration_hash().await.ok()?;
     let advice = match previous {
+        // A Kong that reports no hash is scanned every time.
         Some(scan) if hash.is_some() && scan.hash == hash => scan.advice,
         _ => {
             let uses = api.find_uses(plugins).await.ok()?;

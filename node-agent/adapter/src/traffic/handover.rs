@@ -19,9 +19,10 @@ use super::metrics::SYNC_MS;
 
 /// The compared figures are halved this often, so that they follow a change of the plugin.
 const HALF_LIFE_MS: u64 = 10_000;
-/// With fewer lines, the metrics may just be late.
+/// A group returns to the log only after this many log lines. With fewer, the metrics may be late.
 const MIN_LINES_TO_TAKE_BACK: u64 = 10;
-/// For how long scrapes are frequent after the first lines, so that routes get their own past soon.
+/// For how long scrapes are frequent after the first log lines, so that each route soon has figures
+/// to compare a change with.
 const FIRST_HURRY_MS: u64 = 6_000;
 /// The same after a handover: the next scrapes overlap with counted lines, and are dropped.
 const HANDOVER_HURRY_MS: u64 = 3 * SYNC_MS;
@@ -77,6 +78,7 @@ impl Handover {
                 .route
                 .is_none_or(|key| !self.superseded.contains(&key))
         });
+        // The log has already counted the responses from before a route's handover.
         logged.extend(scraped.into_iter().filter(|batch| {
             let since = batch.route.and_then(|key| self.scraped_since.get(&key));
             since.is_some_and(|since| batch.begins_at_or_after(*since))

@@ -86,6 +86,7 @@ impl KongConf {
     /// `UNMANAGED_VALUE` when the text does not say what the list is (a vault reference, a number).
     pub fn plugins(&self) -> Result<Vec<String>, Failure> {
         let mut names: Vec<String> = match self.style.lists {
+            // A Kong that knows only `custom_plugins` always loads its bundled plugins.
             Lists::Custom => vec!["bundled".into()],
             Lists::Plugins | Lists::PluginsAndCustom => Vec::new(),
         };

@@ -134,6 +134,7 @@ fn merge_paths(values: &[&str]) -> String {
             entries.push(entry);
         }
     }
+    // `;;` stands for Lua's default path, and the split above has dropped it.
     let default_path = if values.iter().any(|value| value.contains(";;")) {
         ";;"
     } else {

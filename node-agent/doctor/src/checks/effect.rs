@@ -274,6 +274,7 @@ fn find_plugin_on_leaked_path<'a>(
         .iter()
         .flatten()
         .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER);
+    // The root of an entry such as `/opt/lua/?.lua` is the part before the `?`.
     let roots: Vec<&str> = leaked_path
         .split(';')
         .filter_map(|entry| entry.split_once('?'))

@@ -79,6 +79,7 @@ fn find_broken(servers: &[PluginServer], directory: &Path) -> Vec<BrokenPluginSe
 
 fn check_commands(server: &PluginServer, directory: &Path) -> Option<BrokenPluginServer> {
     let name = &server.name;
+    // Without a query command, Kong looks for a program with the server's name.
     let query = server
         .query
         .clone()

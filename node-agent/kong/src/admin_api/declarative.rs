@@ -67,7 +67,7 @@ impl AdminApi {
         match status {
             StatusCode::NOT_MODIFIED => Ok(BTreeMap::new()),
             StatusCode::BAD_REQUEST => parse_rejected_plugins(&response_body),
-            // Kong answers with all entities and their secrets, which must not get into a message.
+            // Ignore the body: it has all entities with their secrets, which no message may quote.
             status if status.is_success() => Ok(BTreeMap::new()),
             _ => Err(status_failure(PATH, status, &response_body)),
         }

@@ -72,6 +72,7 @@ impl EnvironmentCache {
             .keys
             .iter()
             .any(|key| start_variables.contains_key(&variable(key)));
+        // A setting that `kong start` overwrites differs from kong.conf even without a variable.
         let needs_variables = inferred
             .keys
             .iter()

@@ -24,6 +24,7 @@ use lmdb::Snapshot;
 pub use lmdb::Version;
 pub use workspaces::read_workspaces;
 
+/// The database within the LMDB file that holds Kong's entities.
 const DATABASE: &str = "_default";
 /// With those of [`ScopeKind`], the fields that the Admin API shows too.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
@@ -62,9 +63,10 @@ pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> 
     let (_, rows) = lmdb_path(prefix, prepared)
         .and_then(|path| read_rows(&path))
         .unwrap_or_default();
+    let no_workspace = "";
     let plugin_rows = rows.iter().filter(|(_, row)| row["name"] == plugin);
     plugin_rows
-        .map(|(id, row)| admin_api::entity_from_row(id, row, ""))
+        .map(|(id, row)| admin_api::entity_from_row(id, row, no_workspace))
         .collect()
 }
 

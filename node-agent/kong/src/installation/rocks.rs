@@ -76,6 +76,7 @@ impl Manifest {
             .chosen
             .get(name)
             .filter(|chosen| versions.contains(chosen));
+        // `chosen` covers only Kong's direct dependencies. Other rocks get their first version.
         Some((name.to_owned(), version.or(versions.first())?.clone()))
     }
 

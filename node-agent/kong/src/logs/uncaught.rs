@@ -129,7 +129,10 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     // Point to the plugin's innermost frame, or else to the library that raised the error.
     let (file, line) = match frames.iter().find(|frame| frame.plugin == plugin) {
         Some(frame) => (frame.file, frame.line),
-        None => raised_at.map_or(("", 0), |at| (strip_lua_root(at.path), at.line)),
+        None => {
+            let unknown_position = ("", 0);
+            raised_at.map_or(unknown_position, |at| (strip_lua_root(at.path), at.line))
+        }
     };
 
     let message = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);

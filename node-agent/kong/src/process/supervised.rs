@@ -48,6 +48,7 @@ impl Stream {
     }
 }
 
+/// Whether `run` has started this agent, which shows in the variable that names a copy.
 pub fn is_supervised() -> bool {
     Stream::Error.copy_path().is_some()
 }

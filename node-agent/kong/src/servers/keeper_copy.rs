@@ -51,7 +51,9 @@ impl Server {
     /// Installs this executable as the keeper. Prefers a hard link to the keeper of another server,
     /// because a copy takes time and disk space, which a rollback may lack.
     pub(super) fn place_keeper(&self) -> io::Result<()> {
+        // A hard link cannot replace a file, so it gets a temporary name first.
         let link = self.keeper().with_extension("part");
+        // An interrupted attempt may have left that name behind.
         let _usually_absent = fs::remove_file(&link);
         let mut other_keepers = Self::homes(&self.lua_dir)
             .into_iter()

@@ -73,7 +73,8 @@ impl<'a> Judge<'a> {
     }
 
     fn compare_outcomes(&mut self, round: Round<'_>) -> Outcomes {
-        // This comes first, because no network could make up for a check that does not run.
+        // This comes before the needs: Kong has not called the new release in time to check the
+        // request, so no need of that release explains why it passes.
         if has_stopped_checking(self.upgrade.plugin, round) {
             return Outcomes::Different;
         }

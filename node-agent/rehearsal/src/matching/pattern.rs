@@ -47,6 +47,7 @@ impl Pattern {
 
     /// Whether `value` matches; `None` if only Kong can tell.
     pub fn matches(&self, value: &str) -> Option<bool> {
+        // The fast path: a compiled pattern needs no test of its prefix.
         if let Some(Compiled::Regex(regex)) = self.compiled.get()
             && value.is_ascii()
         {
@@ -76,6 +77,7 @@ impl Pattern {
         let Some(anchored) = self.text.strip_prefix('^') else {
             return "";
         };
+        // Another alternative may begin differently, as in `^/a|/b`.
         if anchored.contains('|') {
             return "";
         }

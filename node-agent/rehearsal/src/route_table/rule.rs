@@ -7,7 +7,7 @@
 use crate::matching::condition::{Case, Condition, Match, Test};
 use crate::matching::draft::Field;
 
-/// Nested alternatives intersect_pairwise. Beyond this number, a part of the condition counts as unknown.
+/// Nested alternatives multiply. Beyond this number, a part of the condition counts as unknown.
 const MAX_RULES: usize = 1_024;
 const USUAL_METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
 
@@ -146,7 +146,8 @@ pub fn expand(condition: &Condition) -> Vec<Rule> {
 fn intersect_pairwise(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
     let multiplies = earlier.len() > 1 && later.len() > 1;
     if multiplies && earlier.len() * later.len() > MAX_RULES {
-        // Give up the earlier part, a route's hosts. Its paths decide which route Kong prefers.
+        // Hide the earlier part, a route's hosts. Keep the later part, its paths, because they
+        // decide which route Kong prefers.
         earlier = vec![Rule::hidden()];
     }
     earlier

@@ -76,6 +76,7 @@ impl Schedule {
         let pause = match (need, outcome) {
             (Need::Nothing, _) => return false,
             (Need::NewWatch, _) => return true,
+            // The backoff ends at `MAX_RETRY_PAUSE`, or at the usual interval if that is longer.
             (_, Outcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
             (_, Outcome::SameVersion) => VERSION_INTERVAL,
             (Need::Traffic, _) => interval,
@@ -86,6 +87,7 @@ impl Schedule {
 
     pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {
         self.useless_readings = match (need, outcome) {
+            // Kong was not asked for routes, so no new pause begins.
             (_, Outcome::Skipped) => return,
             // A change waits for the retry, so earlier failures do not delay it.
             (Need::NewWatch, _) => 0,

@@ -75,11 +75,12 @@ impl Recorder {
             return true;
         };
         let interval_ms = match self.pace(now) {
-            // Most of this report would repeat the routes of the last one.
+            // The figures by route would be those of the last report, so skip one interval.
             Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
         };
+        // With `abs_diff`, reports continue after the clock was set back.
         let has_interval_passed = now.0.abs_diff(reported_at.0) >= interval_ms;
         let has_new_counts = self.is_active(now)
             || self.routes.is_awaited(now)

@@ -68,6 +68,7 @@ impl PreflightRunner<'_> {
             Entrance::Ports(listeners, secret),
         )?;
         kong.prepare(settings).await?;
+        // A seal would deny this Kong the network and the node's files.
         let no_seal = None;
         kong.start(no_seal).await?;
 

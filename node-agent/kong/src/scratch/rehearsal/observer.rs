@@ -40,6 +40,7 @@ pub struct ObserverSetup<'a> {
 impl ObserverSetup<'_> {
     /// The text of the Lua module.
     pub fn render(&self) -> String {
+        // Rust's ASCII escapes are valid in a Lua string too.
         let quote =
             |path: &Path| format!("'{}'", path.as_os_str().as_encoded_bytes().escape_ascii());
         format!(

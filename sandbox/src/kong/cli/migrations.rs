@@ -47,10 +47,12 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
                     Ok::<_, io::Error>(())
                 });
                 finished.map_err(|e| e.to_string())?;
-                print_processed(&conf, &state.pending, &Names::new(), output);
+                let none_pending = Names::new();
+                print_processed(&conf, &state.pending, &none_pending, output);
             }
             output.print("No pending migrations to finish");
         }
+        // The simulated database always has Kong's own tables.
         Some("status") => output.print("{\n  \"needs_bootstrap\": false\n}"),
         _ => return Err("missing or unknown command for kong migrations".into()),
     }

@@ -136,6 +136,7 @@ fn open_endpoint(endpoint: &Endpoint, inherited: &[BoundSocket]) -> Result<Bound
 /// Removes the files of Unix sockets, so that the next start can bind them again.
 pub fn remove_socket_files(conf: &Conf) {
     for endpoint in configured_endpoints(conf).unwrap_or_default() {
+        // For `unix:8000`, nginx creates the socket file `8000` in its working directory.
         if let Address::Unix(number) = endpoint.address {
             // The file may be gone already if its directory was cleaned up.
             let _ = std::fs::remove_file(number.to_string());

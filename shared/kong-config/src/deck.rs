@@ -216,6 +216,7 @@ fn parse_file(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Node> {
+    let root_path = "";
     let text = match text::decode(bytes) {
         Ok(text) => text,
         Err(text::DecodeError {
@@ -223,13 +224,19 @@ fn parse_file(
             message,
             hint,
         }) => {
-            problems.add(FILE_INVALID, FileLine { file, line }, "", message, hint);
+            problems.add(
+                FILE_INVALID,
+                FileLine { file, line },
+                root_path,
+                message,
+                hint,
+            );
             return None;
         }
     };
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
     // This call only reports a root that is no map.
-    field::read_map(&root, "", problems);
+    field::read_map(&root, root_path, problems);
     Some(root)
 }

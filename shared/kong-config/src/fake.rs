@@ -122,6 +122,7 @@ impl Kong {
             if value.is_null() && field["required"] == true {
                 return Err(format!("400: {name} is required"));
             }
+            // Kong rejects an empty string unless the schema says `len_min = 0`.
             if value == "" && field["len_min"] != 0 {
                 return Err(format!("400: {name} is too short"));
             }
@@ -159,6 +160,7 @@ impl Kong {
                     .collect::<Result<Map<_, _>, String>>()
                     .map(Value::Object)
             }
+            // Lua has one type for numbers, so Kong returns `5.0` as `5`.
             ("integer" | "number", Value::Number(number))
                 if number.as_f64().unwrap().fract() == 0.0 =>
             {

@@ -22,6 +22,7 @@ impl Package {
     pub(super) fn from_checked_files(plugin: PluginName, files: Vec<PackagedFile>) -> Self {
         let mut package = Self {
             plugin,
+            // Set below, because the version is derived from the package.
             version: String::new(),
             files,
             extras: Vec::new(),
@@ -49,7 +50,8 @@ impl Package {
 
     /// Lets a generated version follow the digest, after a change of the files.
     pub(super) fn with_fresh_version(mut self) -> Self {
-        if self.version.starts_with("0.0.0-") {
+        let is_generated = self.version.starts_with("0.0.0-");
+        if is_generated {
             self.version = self.generated_version();
         }
         self

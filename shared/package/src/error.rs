@@ -6,6 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
+/// A reason for [`not_canonical`].
 pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
 const MAX_NAME_CHARS: usize = 120;
 const MAX_LISTED_NAMES: usize = 20;

@@ -154,6 +154,7 @@ impl Rockspec {
     fn check_file_name(&self) -> Result<Option<String>, Fault> {
         let package = self.package.to_lowercase();
         let version = &self.version;
+        // LuaRocks does not check the name of a file that is called just `rockspec`.
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
             return Ok(None);
         }
@@ -224,6 +225,7 @@ impl Rockspec {
         for part in path::parts(file) {
             match part {
                 ".." => {
+                    // Without a part to remove, the path leads out of the tree.
                     parts.pop()?;
                 }
                 part => parts.push(part),

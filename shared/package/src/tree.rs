@@ -156,7 +156,8 @@ impl Tree {
 
     pub fn add_directory(&mut self, raw_path: &[u8]) -> Result<(), Fault> {
         let path = self.count_and_normalize(raw_path)?;
-        if path.is_empty() {
+        let is_root = path.is_empty();
+        if is_root {
             return Ok(());
         }
         self.insert(path, Node::Directory)
@@ -243,6 +244,7 @@ impl Tree {
         Self::check_entry_count(self.nodes.len() + 1)?;
         match (self.nodes.get(&path), &node) {
             (None, _) => drop(self.nodes.insert(path, node)),
+            // `insert_parents` may have added the directory before its own entry came.
             (Some(Node::Directory), Node::Directory) => {}
             _ => return Err(duplicate_path_error(&path)),
         }

@@ -55,6 +55,7 @@ pub(super) fn read(
             "name" => entry.name = field::read_text(node, &path, problems).unwrap_or_default(),
             "id" => entry.id = field::read_text(node, &path, problems),
             "instance_name" => entry.instance_name = field::read_text(node, &path, problems),
+            // A null keeps the field's default.
             "config" | "ordering" | "protocols" if node.is_null() => {}
             "config" | "ordering" if !node.is_map() => {
                 report_wrong_type("a map", node, &path, problems)

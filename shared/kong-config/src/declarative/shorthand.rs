@@ -83,6 +83,7 @@ fn rewrite_route(written: &Fields, old_format: bool) -> Value {
             .flatten()
             .filter_map(Value::as_str)
     };
+    // Assigning to a field turns this null into an object.
     let mut stored = Value::Null;
     if texts("protocols").any(|protocol| protocol.starts_with("grpc")) {
         stored["strip_path"] = false.into();

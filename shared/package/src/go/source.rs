@@ -27,7 +27,8 @@ const GO_PDK_MARKER: &[u8] = b"kong-prefix";
 /// A part of the symbols that Go's linker writes only with `-buildmode=plugin`.
 const GO_SHARED_OBJECT_MARKER: &[u8] = b"link.pkghash";
 
-/// The one hidden file that programs commonly read.
+/// The one hidden file that programs commonly read. It is listed as excluded; other hidden files
+/// are skipped.
 const DOTENV: &str = ".env";
 
 /// The files of a source, by their paths within it.
@@ -106,6 +107,7 @@ impl GoFiles {
             go_files.walk(path, "")?;
         } else if path.is_file() {
             match read_if_relevant(path, &name)? {
+                // A file that is not relevant itself may be an archive.
                 None => go_files.add_archive(path),
                 Some(bytes) if path::is_native_library(&name) => go_files.add_relevant(name, bytes),
                 // The user named this program, so skip the search for `GO_PDK_MARKER`. A
@@ -116,6 +118,7 @@ impl GoFiles {
         Ok(go_files)
     }
 
+    /// Adds an executable that the user has named. Its neighbours are listed, but never packed.
     fn add_named_executable(&mut self, path: &Path, name: String, bytes: Vec<u8>) {
         let neighbours = fs::read_dir(path.with_file_name("."))
             .into_iter()

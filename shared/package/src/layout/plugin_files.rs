@@ -56,6 +56,7 @@ pub(super) fn list_sources(
                 None => find_rockspec(rockspecs, name, &base_dir)?,
             };
             let mut list = list_all_files(tree, folder);
+            // A built rock keeps its compiled modules apart, below `lib`.
             if tree.is_built_rock() {
                 list.extend(list_all_files(tree, &format!("lib/kong/plugins/{name}")));
             }

@@ -73,7 +73,12 @@ impl Scan {
     /// Scans a chunk. Accepts any bytes.
     pub fn of(source: &[u8]) -> Self {
         let mut program = Program::default();
-        add_file(&mut program, "", &source[..source.len().min(MAX_SCAN)]);
+        let no_file_name = "";
+        add_file(
+            &mut program,
+            no_file_name,
+            &source[..source.len().min(MAX_SCAN)],
+        );
         let constants = Constants::of(&program);
         let shared = find_ngx_shared(&program);
         Self {
@@ -191,6 +196,7 @@ fn find_ngx_shared(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut shared = BTreeSet::new();
     for node in 0..program.nodes.len() {
         let origin = match *program.kind(node) {
+            // `Either` is Lua's `or`, as in `ngx.shared or {}`.
             Kind::Assignment { value, .. } | Kind::Either(value, _) => Some(value),
             _ => program.last_assignment(node),
         };

@@ -134,6 +134,7 @@ fn cut_at_punctuation(text: &str) -> &str {
             // Only a quote at the start of a word opens an argument; others may be apostrophes.
             is_in_quotes = !is_in_quotes && command.ends_with(' ');
         }
+        // A line end closes the command even if a quote is still open.
         if is_in_quotes && character != '\n' {
             continue;
         }

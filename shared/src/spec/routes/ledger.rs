@@ -17,7 +17,8 @@ use sums::{ChangeSums, RouteChoice};
 
 /// Most routes with recent answers. Further ones count only for the node.
 const MAX_ROUTES: usize = 20_000;
-/// No spans merge across this many recent changes. An upgrade that rolls back takes three.
+/// How many recent times of changes are kept; no spans merge across them. An upgrade that rolls
+/// back marks three such times.
 const EXACT_CHANGES: usize = 32;
 /// How often routes without recent answers are forgotten.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
@@ -158,6 +159,7 @@ impl RouteLedger {
             Some((key, traffic))
         });
         WatchedRoutes {
+            // This field would say why the agent cannot count by route.
             unknown: None,
             route_count: set.route_count,
             total: sums.total.clone(),

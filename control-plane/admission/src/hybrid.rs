@@ -72,6 +72,7 @@ pub fn peer_groups_with_role(
         .nodes_of(group)
         .filter_map(|(node, _)| sources.fleet.status(node))
         .map(|status| status.kong.cluster.as_str())
+        // A Kong outside hybrid mode reports an empty cluster.
         .filter(|cluster| !cluster.is_empty())
         .collect();
 

@@ -36,7 +36,8 @@ pub fn parse_digest(text: &str) -> Result<Digest, Fault> {
 pub fn parse_target(target: Option<v1::Target>) -> Result<Target, Fault> {
     let target = target.unwrap_or_default();
     let names_nodes = !target.nodes.is_empty();
-    if target.all_nodes == names_nodes {
+    let has_both_or_neither = target.all_nodes == names_nodes;
+    if has_both_or_neither {
         let message = "a change needs exactly one target: all nodes, or named nodes";
         return Err(
             Fault::new(Code::TARGET_REQUIRED, message).hint("add --all-nodes or --node NODE")
@@ -94,6 +95,7 @@ pub fn resolve_target(
                 .hint("kctl node list"),
         );
     }
+    // No change starts in a group with mixed databases, or with an unexpected number of nodes.
     grouping::check(state, group)?;
     Ok(nodes)
 }

@@ -205,7 +205,8 @@ impl Inventory {
     /// Kong for its group, so another agent can now take over without waiting.
     pub fn end_lease(&self, node: &NodeId) {
         if let Some(report) = self.lock().fleet.reports.get_mut(node) {
-            report.lease_until = Timestamp::default();
+            let long_ago = Timestamp::default();
+            report.lease_until = long_ago;
         }
         self.notify_watchers();
     }
@@ -462,7 +463,8 @@ impl Inventory {
     }
 }
 
-/// Since when the scans of the node's current task have found no entity; `None` if they still do.
+/// Since when the scans of the node's current task have found no entity; `None` until
+/// [`REQUIRED_EMPTY_SCANS`] in a row were empty.
 fn scans_empty_since(
     previous: &AgentReport,
     status: &NodeStatus,

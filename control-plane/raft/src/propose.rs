@@ -128,6 +128,7 @@ impl PendingEntry {
             commands: self.commands,
             by: self.callers,
         };
+        // The outcomes are in the order of the commands, so each caller takes the next `count`.
         let mut result = write(&raft, batch).await.map(Vec::into_iter);
         drop(slot);
 

@@ -210,6 +210,7 @@ impl AgentStream {
             self.redirect_to_leader().await;
             return None;
         }
+        // The session ends without an answer if the agent is silent, gone, or does not say hello.
         let first = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming))
             .await
             .ok()??;
@@ -407,6 +408,7 @@ impl AgentStream {
                 agent.reference_queries.deliver_answer(references);
                 Ok(())
             }
+            // Only the first message of a stream may be a hello.
             FromAgent::Hello(_) => Err(SessionEnded),
         }
     }

@@ -42,7 +42,9 @@ impl ConfigService for Api {
         let request = self.accept_as_leader(request).await?;
         let change = parse_change(&request)?;
         let group = parse_allowed_group(&request.group)?;
-        let compared = self.compare_with_kong(group, change, None).await?;
+        let no_listing = None;
+        let compared = self.compare_with_kong(group, change, no_listing).await?;
+        // The view warns of what the default traffic check of an apply would miss.
         let view = self.comparison_view(&compared, TrafficCheck::Enforce);
         Ok(Response::new(view))
     }
@@ -73,6 +75,7 @@ impl ConfigService for Api {
             group: parse_allowed_group(&configs.group)?,
             dry_run: request.dry_run,
             approved_fingerprint: non_empty(request.fingerprint.clone()),
+            // The change builds on whichever revision is the newest.
             base: None,
             check: if request.no_traffic_check {
                 TrafficCheck::Off
@@ -210,6 +213,7 @@ fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault
             .prune
             .then(|| request.prune_tags.iter().cloned().collect()),
         adopt: request.adopt,
+        // Only entries from an earlier revision bring the ids of their services and routes.
         parents: None,
     })
 }

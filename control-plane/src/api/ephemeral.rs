@@ -80,6 +80,7 @@ fn ensure_may_boot(
     token: &str,
 ) -> Result<(), Fault> {
     let caller = caller()?;
+    // The certificate of a decommissioned installation no longer counts, so it needs a token.
     let was_decommissioned = state
         .gone
         .get(node)

@@ -56,6 +56,7 @@ impl MemberReads for Api {
     }
 
     fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
+        // Without a valid node id, the list covers all nodes.
         let node = node.and_then(|id| NodeId::parse(id).ok());
         self.publisher.view(|sources| {
             let wanted = sources.newest_operations().filter(|operation| match &node {
@@ -83,6 +84,7 @@ impl MemberReads for Api {
     }
 
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView> {
+        // No plugin has an invalid name, so there is no history.
         let Ok(plugin) = PluginName::parse(plugin) else {
             return Vec::new();
         };

@@ -98,7 +98,8 @@ impl Artifacts {
     /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may
     /// read; `ARTIFACT_STORE`.
     pub async fn open_release(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
-        // A member may have the file of a pruned release until its next sweep.
+        // A member may have the file of a pruned release until its next sweep. Only the leader can
+        // confirm the pruning; if it does not answer, the file is served.
         let unneeded = self
             .find_unneeded([*digest].into())
             .await

@@ -48,6 +48,7 @@ pub(crate) fn find_lagging<'a>(
                 message: describe_outdated(&name),
             });
         }
+        // Without an agent, a disconnected data plane may no longer exist.
         let node = node?;
         if until == WaitUntil::Stopped && !fleet.is_kong_running(node, now) {
             return None;
@@ -61,6 +62,7 @@ pub(crate) fn find_lagging<'a>(
 
 /// Finds the node whose Kong is this data plane.
 fn find_node<'a>(state: &'a ClusterState, fleet: &Fleet, plane: &LatePlane) -> Option<&'a NodeId> {
+    // An empty id would match every Kong that is not a data plane.
     if plane.id.is_empty() {
         return None;
     }

@@ -59,6 +59,7 @@ fn can_bring_older_release(operation: &Operation) -> bool {
     operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
 }
 
+/// A group has one database. Across groups, `datastore` identifies it, and is empty without one.
 fn is_on_same_database(node: &Node, other: &Node) -> bool {
     let datastore = &node.facts.datastore;
     other.group == node.group || (!datastore.is_empty() && other.facts.datastore == *datastore)

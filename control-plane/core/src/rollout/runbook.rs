@@ -87,6 +87,7 @@ pub fn remove(
     nodes: &[NodeId],
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
+    // This step lists no nodes, because one node does it for the whole group.
     let mut steps = vec![Step::new(StepKind::Detach, NO_WAVE, [])];
     let admin_nodes = if Mutant::DisableOrderReversed.is_planted() {
         AdminNodes::Last

@@ -57,6 +57,7 @@ pub(super) fn assign_applier(
             replaced = former.replaced;
             replaced.insert(former.node, at.grant());
         }
+        // The new applier may be a former one, and must not wait for itself.
         replaced.remove(&node);
         let has_ephemeral_nodes = operation.churn.is_some();
         if has_ephemeral_nodes {
@@ -145,6 +146,7 @@ pub(super) fn record(
 
     let count = entities.len();
     let operation = operation_mut(state, id)?;
+    // The leader limits these repeats, in case something keeps re-creating the entities.
     let has_recorded_before = !operation.entities.is_empty();
     if has_recorded_before {
         operation.rerecorded += 1;
@@ -180,6 +182,8 @@ pub(super) fn conclude_attach(
     let count = refused.len();
     let operation = operation_mut(state, id)?;
     operation.refused = refused;
+    // End the step. After the last one, kctl's own configurations may need a new comparison with
+    // Kong.
     pass_barrier(operation, at, from, summary);
     super::configs::begin_finishing(state, at, id);
     state.generation = at.index;

@@ -87,9 +87,10 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
     state.groups.iter().find_map(|(name, group)| {
         let history = group.history.get(plugin)?;
         let target = find_undo_target(history)?;
-        // An undo never returns to an earlier removal.
-        let is_possible = !target.is_removal() || history.last() == Some(target);
-        (is_possible && target.release == *digest).then(|| Need::Undo(name.clone()))
+        // The revision of a removal names the removed release. An undo brings that release back
+        // only while the removal is the newest revision.
+        let is_earlier_removal = target.is_removal() && history.last() != Some(target);
+        (!is_earlier_removal && target.release == *digest).then(|| Need::Undo(name.clone()))
     })
 }
 
@@ -102,7 +103,8 @@ pub fn list_older<'a>(
     keep: usize,
 ) -> Vec<&'a Release> {
     let mut releases: Vec<&Release> = releases.collect();
-    // Make two runs for each plugin, each with the last used first. `retained`: installed once.
+    // Group by plugin, and by whether an operation with the release has ever succeeded
+    // (`retained`). In each group, the last used release comes first.
     releases.sort_by_cached_key(|release| {
         (
             &release.plugin,

@@ -19,6 +19,7 @@ struct Inner {
     /// `None` once no more halves will follow.
     halves: Option<Sender<Vec<DiskWrite>>>,
     outcomes: Receiver<io::Result<()>>,
+    /// A half was sent, and its outcome has not been received yet.
     is_busy: bool,
     thread: Option<JoinHandle<()>>,
 }
@@ -76,7 +77,8 @@ impl Checkpointer {
     /// The reason why sled could not store it; reported once.
     pub fn wait_until_idle(&self) -> io::Result<()> {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        if !std::mem::take(&mut inner.is_busy) {
+        let was_busy = std::mem::replace(&mut inner.is_busy, false);
+        if !was_busy {
             return Ok(());
         }
         inner

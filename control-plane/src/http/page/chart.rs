@@ -175,6 +175,7 @@ fn load_errors(
 ) -> ErrorSlots {
     let group = &operation.group;
     let plugin = operation.plugins.first().map_or("", String::as_str);
+    // The `version` of a removal is the removed release, which ran before it.
     let former_version = if operation.kind == OperationKind::Remove {
         &operation.version
     } else {

@@ -89,6 +89,7 @@ impl Page for Node {
             kong_state: node.kong_state.clone(),
             plugin_states: node.plugins.iter().map(|p| p.state.clone()).collect(),
         };
+        // The call reaches the leader only if the cache awaits it.
         let mut client = request.node_client();
         let call = client.get(GetNodeRequest {
             id: node.id.clone(),
@@ -153,6 +154,7 @@ fn list_steps<'a>(
 /// The node's first unfinished step, or else its last, e.g. `enable wave 1 verified`.
 fn describe_progress(operation: &OperationView, node: &str) -> String {
     let mut steps = list_steps(operation, node);
+    // Leave out the steps that ended before the node had finished them.
     steps.retain(|(step, part)| {
         part.finished_at.is_some()
             || step.phase == StepPhase::Running

@@ -74,6 +74,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         .hint("restore into a new directory; kctl did not change this one"));
     }
 
+    // The parent of a bare name such as `data` is the empty path.
     let parent = dir
         .parent()
         .filter(|p| !p.as_os_str().is_empty())
@@ -116,6 +117,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     // Sync the content before the rename, and the parent after it, so that a crash cannot expose a
     // partial restore.
     sync_dir(&artifacts).map_err(io_fault)?;
+    // Write the member's Raft store, with this state at `index`.
     seed(
         staging_dir.path(),
         options.id,

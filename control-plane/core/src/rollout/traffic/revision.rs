@@ -142,6 +142,7 @@ impl<'a> OpenWatch<'a> {
             changed_at,
             served_at,
         };
+        // All nodes get a revision at once, so there are no unchanged peers to compare with.
         let mut judged = traffic.judge(self.state, change, &[]);
 
         let baseline_end = find_baseline_end(&traffic, changed_at);
@@ -171,7 +172,7 @@ impl<'a> OpenWatch<'a> {
             let finding = node
                 .findings
                 .iter()
-                .find(|finding| finding.is_clear() && is_undone_for(finding.harm))?;
+                .find(|finding| finding.is_clear() && causes_undo(finding.harm))?;
             let log_quote = node.traffic.quote_log(self.changed_at, |line| {
                 revision.plugins.contains(&line.plugin)
             });
@@ -252,7 +253,8 @@ impl<'a> OpenWatch<'a> {
         Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
     }
 
-    /// Waits for the requests that are coming on the revision's routes. An undo does not.
+    /// Waits for the requests that are coming on the revision's routes, but only if harm could
+    /// still undo the revision.
     fn check_routes(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
         if self.check != TrafficCheck::Enforce || !self.has_routes {
             return None;
@@ -260,7 +262,7 @@ impl<'a> OpenWatch<'a> {
         let watched_ms = self.now.since(self.served_at());
         let is_open = nodes
             .iter()
-            .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, is_undone_for));
+            .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, causes_undo));
         let seconds = ROUTE_WATCH_MS / 1000;
         let message = format!("watching what clients get on its routes, for at most {seconds} s");
         is_open.then(|| self.waiting_on(Code::WATCHING_TRAFFIC, message))
@@ -345,6 +347,6 @@ fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timest
     changed_at
 }
 
-fn is_undone_for(harm: Harm) -> bool {
+fn causes_undo(harm: Harm) -> bool {
     matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
 }

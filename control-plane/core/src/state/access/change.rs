@@ -115,6 +115,7 @@ pub(in crate::state) fn change(
         }
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => {
+            // A one-time token is exchanged for a lasting one at a login.
             let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
             let limit = if is_login {
                 MAX_TOKENS + RESERVED_FOR_LOGINS
@@ -149,8 +150,8 @@ pub(in crate::state) fn change(
             key,
         } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
-            // This fails if the token is for another group.
-            token.use_limit_for(&group)?;
+            // Only the check matters: it fails if the token is for another group.
+            let _limit = token.use_limit_for(&group)?;
             token.ensure_can_certify(state, &Subject::Node(node), &key)?;
             state
                 .access

@@ -15,6 +15,7 @@ use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepP
 use crate::state::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::rejections::outdated;
 
+/// Replaces the steps from the index `from` on with `steps`, which the leader has built.
 pub(super) fn retry(
     state: &mut ClusterState,
     at: LogStamp,
@@ -51,6 +52,7 @@ pub(super) fn retry(
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
     replace_remaining_steps(operation, at, from, steps);
+    // A failed rehearsal, the comparison of both releases in a temporary Kong, runs again too.
     if operation
         .rehearsal
         .as_ref()
@@ -59,7 +61,9 @@ pub(super) fn retry(
         operation.rehearsal = Some(Rehearsal::Due);
     }
     unpause(operation);
+    // The new steps may name nodes that have begun to leave since the leader built them.
     maintenance::drop_non_staying_nodes(state, id);
+    // Mark the nodes' desired state as changed.
     state.generation = at.index;
     Ok(())
 }

@@ -61,6 +61,7 @@ pub(super) fn collect(
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(subject).iter().rev() {
+        // A span that contains the change belongs to the side that has most of its time.
         let middle = find_middle(span);
         if middle > changed_at {
             continue;
@@ -133,6 +134,7 @@ fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
         if newer.rise_over(older).abs() < MIN_TURN {
             continue;
         }
+        // A turn may be a rise or a fall, so test both directions.
         let g = newer.g_statistic(older).max(older.g_statistic(newer));
         if g >= highest_g {
             highest_g = g;

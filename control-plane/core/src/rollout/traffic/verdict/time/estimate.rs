@@ -67,7 +67,8 @@ pub(super) fn mean_in_flight(counts: Counts, long_lived_connections: f64) -> f64
 /// The lowest reading alone would count steady traffic too. But only ordinary requests make the
 /// readings vary, by the square root of their number. So the variation tells how many there are.
 pub(super) fn estimate_long_lived_connections(node: History<'_>) -> f64 {
-    let mean = mean_in_flight(node.last(JUST_BEFORE_MS), 0.0);
+    let nothing_to_subtract = 0.0;
+    let mean = mean_in_flight(node.last(JUST_BEFORE_MS), nothing_to_subtract);
     let lowest = find_lowest_reading(node, node.until.minus_ms(JUST_BEFORE_MS));
     let standard_deviation = (mean - lowest) / LOWEST_READING_DEVIATIONS;
     let ordinary_requests = standard_deviation.powi(2);

@@ -73,7 +73,7 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
         let request = ListOperationsRequest {
             limit: MAX_OPERATIONS,
             running,
-            batch: String::new(),
+            ..ListOperationsRequest::default()
         };
         let list = OperationApi::over(connection)
             .list(request)
@@ -131,7 +131,7 @@ where
 /// Picks the flags that choose a cluster from a line that does not parse yet, and adds their
 /// environment variables.
 fn parse_connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
-    // Bash splits words at `=` and `:`.
+    // Bash splits `--server=https://host:7101` at each `=` and `:`, so join those pieces again.
     let mut words: Vec<String> = Vec::new();
     for word in line {
         match words.last_mut() {

@@ -64,6 +64,8 @@ pub fn check_package(
             ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
             ChildMessage::Priority(value) => priority = value,
             ChildMessage::Loading(module) => last_module = Some(module),
+            // The verdict is complete. If the child dies after this message, the plugin is not the
+            // cause.
             ChildMessage::Judged => death = None,
             _ => {}
         }
@@ -115,7 +117,8 @@ pub(super) fn build_job<'a>(
     // This includes the modules beside the plugin, under the paths at which Lua would find them.
     let mut files = Vec::new();
     let mut contents = Vec::new();
-    // The linter imitates a compiled module, so it must not run its loader.
+    // A loader is the Lua file that kctl writes for a C module. The linter only imitates such
+    // modules, so it must not run the loader.
     for (key, bytes) in package
         .installed_files()
         .filter(|(_, bytes)| !is_loader(bytes))

@@ -66,7 +66,8 @@ pub struct Objection {
 /// # Errors
 /// Those of starting a process.
 pub fn read_schema(loaded: &LoadedPackage, kong: &KnownKong) -> std::io::Result<SchemaReading> {
-    run(loaded, kong, &[])
+    let no_configs = &[];
+    run(loaded, kong, no_configs)
 }
 
 /// Returns a verdict for each of `configs`, which are plugin entities as JSON.
@@ -82,6 +83,8 @@ pub fn validate_values(
     for chunk in configs.chunks(CONFIGS_PER_CHILD) {
         match run(loaded, kong, chunk)? {
             SchemaReading::Known(known) => verdicts.extend(known.verdicts),
+            // Nothing was validated, so each configuration gets the reason as an uncertain
+            // objection.
             SchemaReading::Unknown(unknown) => {
                 let objection = Objection {
                     path: "config".to_owned(),
@@ -103,13 +106,12 @@ fn run(
     kong: &KnownKong,
     configs: &[String],
 ) -> std::io::Result<SchemaReading> {
+    // A Go plugin is checked as a Lua plugin with the same schema.
     let lua = go_plugin::as_lua(loaded);
     let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
     job.configs = configs.to_vec();
-    let answer = match run_and_parse(&Job::Validate(job), &files)? {
-        Ok(answer) => answer,
-        Err(failure_of_child) => Err(UnknownSchema::new(failure_of_child)),
-    };
+    let answer: Result<KnownSchema, UnknownSchema> = run_and_parse(&Job::Validate(job), &files)?
+        .unwrap_or_else(|why_no_answer| Err(UnknownSchema::new(why_no_answer)));
     Ok(match answer {
         Ok(known) => SchemaReading::Known(known),
         Err(unknown) => SchemaReading::Unknown(unknown),

@@ -39,6 +39,7 @@ impl Reference {
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn parse(word: &Path, directory: &Path) -> Result<Self, Fault> {
+        // A word that is not UTF-8 is neither a URL nor a rock, so it ends up as a path.
         let text = word.to_str().unwrap_or_default();
         let path = directory.join(word);
         if let Some(url) = download::parse_url(text) {
@@ -74,6 +75,7 @@ impl Reference {
                 (Some(Self::Rock(rock)), Some(version)) if rock.is_any() => {
                     *rock = Requirement::exactly(&rock.full_name(), version);
                 }
+                // Anywhere else a version is a mistake, unless a file has that name.
                 (Some(previous), Some(version)) if !word.exists() => {
                     return Err(misplaced_version_error(previous, &version));
                 }

@@ -21,6 +21,7 @@ use crate::global_flags::Global;
 use crate::output::format_time;
 use crate::query::{get_cluster, who_am_i};
 
+/// `ctx` is lazy, because a login has to work before any context exists.
 pub async fn run(
     global: &Global,
     ctx: impl FnOnce() -> Outcome<CommandContext>,
@@ -104,7 +105,8 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
         token: Some(token),
     };
 
-    // The control plane exchanges a one-time token for a lasting one.
+    // The control plane exchanges a one-time token for a lasting one. For any other token, it
+    // returns an empty one.
     let client = Client::new(context.clone())?;
     let new_token: NewToken = client.unary(AuthApi::login, LoginRequest {}).await?;
     if !new_token.token.is_empty() {

@@ -31,6 +31,7 @@ const HINT: &str =
 /// A longer log is replaced by a new one.
 const MAX_LOG_BYTES: u64 = 4 << 20;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
+const ROOT_UID: u32 = 0;
 
 /// The directory, locked against other commands.
 #[derive(Debug)]
@@ -107,7 +108,7 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     };
     let metadata = fs::symlink_metadata(root);
     if let Ok(metadata) = &metadata
-        && metadata.uid() != 0
+        && metadata.uid() != ROOT_UID
     {
         return Err(other_owner_error(root, metadata.uid()));
     }
@@ -204,13 +205,13 @@ impl Directory {
 
     /// Leaves no trace of a first command that failed before it stored anything.
     pub fn remove_if_empty(&self) {
-        if self.is_empty() {
+        if self.has_only_lock_file() {
             let _best_effort = guarded::remove_file(&self.root.join(LOCK_FILE))
                 .and_then(|()| fs::remove_dir(&self.root));
         }
     }
 
-    fn is_empty(&self) -> bool {
+    fn has_only_lock_file(&self) -> bool {
         sorted_entries(&self.root)
             .iter()
             .all(|entry| entry.ends_with(LOCK_FILE))
@@ -247,7 +248,7 @@ impl Directory {
     pub fn prepare(&self, config: &str) -> Result<(), Fault> {
         let prepare = || -> io::Result<()> {
             // Kong's workers must read the directory, but one from `mktemp -d` has mode 0700.
-            if self.is_empty() {
+            if self.has_only_lock_file() {
                 fs::set_permissions(&self.root, Permissions::from_mode(0o755))?;
             }
             if fs::read_to_string(self.config()).ok().as_deref() != Some(config) {

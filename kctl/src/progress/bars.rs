@@ -18,6 +18,8 @@ const BAR_WIDTH: u64 = 18;
 
 /// The most characters that the title, the bar and the count of nodes take.
 const MESSAGE_COLUMN: usize = 50;
+/// The room that a message keeps even after a long label.
+const MIN_MESSAGE_WIDTH: usize = 50;
 
 pub struct Bars {
     /// Shared by all operations of the command.
@@ -63,7 +65,7 @@ impl Bars {
         bar.set_position(count_verified_nodes(step) as u64);
         let room = MAX_WIDTH
             .saturating_sub(MESSAGE_COLUMN + label.len())
-            .max(MESSAGE_COLUMN);
+            .max(MIN_MESSAGE_WIDTH);
         bar.set_message(fold_to(&describe_step(step), room));
         if step.finished_at.is_some() && !bar.is_finished() {
             // Unlike `finish`, this does not fill the bar of a step that failed.
@@ -103,9 +105,11 @@ fn describe_step(step: &StepView) -> String {
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
 fn describe_waits(view: &OperationView) -> Vec<String> {
+    // Each wait gets its own line, so none stands for further nodes.
+    let other_nodes = 0;
     view.waiting_on
         .iter()
         .filter(|w| w.reason != Code::IN_PROGRESS)
-        .map(|wait| describe_wait(wait, 0))
+        .map(|wait| describe_wait(wait, other_nodes))
         .collect()
 }

@@ -66,6 +66,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                     .and_then(|file| write(to, file, 0o755, None))
                     .map_err(|e| write_error(to, &e))?;
             }
+            // The link is another name for the `kctl` in the same directory.
             Step::Link(path) => symlink("kctl", path).map_err(|e| write_error(path, &e))?,
             Step::Write {
                 path,

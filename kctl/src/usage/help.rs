@@ -82,9 +82,11 @@ pub fn shorten(command: &Command) -> Command {
     loop {
         let short = show_only(command, &optional);
         let text = short.clone().term_width(COLUMNS).render_help().to_string();
-        if text.lines().count() <= MAX_LINES || optional.pop().is_none() {
+        if text.lines().count() <= MAX_LINES || optional.is_empty() {
             return short.max_term_width(COLUMNS);
         }
+        // Try again without the least important option.
+        optional.pop();
     }
 }
 
@@ -96,7 +98,9 @@ fn list_common_options(command: &Command) -> Vec<&str> {
     let mut names = COMMON_OPTIONS.to_vec();
     let path = path_of(command);
     let noun = path.first().copied().unwrap_or_default();
-    if Effect::of(noun, path.get(1).copied().unwrap_or_default()).is_some() {
+    let verb = path.get(1).copied().unwrap_or_default();
+    let supports_local = Effect::of(noun, verb).is_some();
+    if supports_local {
         names.push("local");
     }
     // Options under a heading are shared with other commands.
@@ -131,6 +135,7 @@ fn show_only(command: &Command, optional: &[&str]) -> Command {
             let is_shown = is_essential(&arg, examples)
                 || arg.get_long().is_some_and(|name| optional.contains(&name));
             let is_hidden = arg.is_hide_set() || !is_shown;
+            // All options share one list, with the global ones last.
             let order = if arg.is_global_set() {
                 usize::MAX
             } else {

@@ -105,6 +105,7 @@ impl Sources<'_> {
             let message = format!("{module} is required, but Kong {kong} does not have it");
             return Some((Code::MODULE_GONE, message));
         }
+        // The plugin does not need this file on this Kong, so the module is optional.
         let message = format!("this file needs {module}, which Kong {kong} does not have");
         Some((Code::DEPENDENCY_OPTIONAL, message))
     }

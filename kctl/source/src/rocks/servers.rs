@@ -38,7 +38,7 @@ const MAX_VERSIONS_SHOWN: usize = 8;
 pub struct Servers {
     pub(crate) host: &'static dyn Host,
     pub(crate) http: Downloader,
-    /// See [`Config::unreadable`].
+    /// Why kctl's configuration file could not be read.
     config_error: Option<Fault>,
     /// The servers, in the order in which they are asked.
     list: Vec<Server>,
@@ -121,6 +121,7 @@ impl Servers {
                 vec![Server::parse(PUBLIC_SERVER, &directory)?],
             ),
             ([], configured) => (ListSource::Recorded, parse_all(configured, &directory)?),
+            // Paths on the command line are relative to the working directory.
             (given, _) => (ListSource::CommandLine, parse_all(given, Path::new(""))?),
         };
         let http = Downloader::new(credentials);
@@ -498,7 +499,7 @@ impl Servers {
                 .position(|server| server.label == offer.server.label)
         };
         let Some(offer) = offers.iter().min_by_key(server_rank) else {
-            // A server that has failed may have the rock.
+            // A server that has failed may have the rock, so report the failure instead of "none".
             let blocking_error = self.walk_route(&usual_names[0]).blocking_error;
             return match blocking_error.or_else(|| self.first_failure().cloned()) {
                 Some(fault) => Err(fault),
@@ -606,6 +607,7 @@ impl Servers {
                     }
                     return Ok((offer, bytes));
                 }
+                // The server may have the file and withhold it, so no other offer may replace it.
                 Err(Failure {
                     kind: FailureKind::Unclear | FailureKind::Refused,
                     fault,

@@ -6,6 +6,9 @@
 //! 3. [`values`] runs the new schemas' validators, which Kong cannot do yet.
 //!
 //! If a schema stays unknown, its configurations are *deferred*: compared only after the install.
+//!
+//! Routes, services and consumers in the files are created by decK, Kong's own tool. A problem
+//! `awaits_deck` if it goes away once decK has run. With [`Timing::Later`], decK runs first.
 
 pub mod coverage;
 pub mod releases;
@@ -63,7 +66,8 @@ pub async fn make(
     check_without_schemas(ctx, &deferred_files, timing).await?;
 
     let mut comparison = forecast.comparison.take().unwrap_or_default();
-    // A prune takes the deferred configurations for missing ones.
+    // The comparison lacked the deferred configurations, so a prune would delete them. Drop all
+    // changes of their plugins.
     let deferred: BTreeSet<_> = deferred_files
         .request
         .configs
@@ -149,6 +153,7 @@ async fn select_first_values(
         return Ok(None);
     }
     let mut first = files.filter_by_plugin(|plugin| plugins.contains(plugin));
+    // A prune would delete the other plugins' configurations too, so name the deletions instead.
     first.request.prune = false;
     first.request.delete = list_deleted_ids(changes, |plugin| plugins.contains(plugin));
 
@@ -250,6 +255,7 @@ pub async fn check_without_schemas(ctx: &CommandContext, files: &Files, timing: 
     if report.problems.is_empty() {
         Ok(())
     } else {
+        // This returns an error, because the report has problems.
         report.print(ctx)
     }
 }

@@ -83,6 +83,7 @@ impl SavedRelease {
     }
 
     fn unpack(&self) -> Result<CheckedPlugin, Fault> {
+        // Invalid Base64 becomes an empty artifact, which fails the check below.
         let bytes = BASE64.decode(&self.artifact).unwrap_or_default();
         let package = Package::from_artifact(&bytes)
             .ok()
@@ -157,6 +158,7 @@ fn find_digest(changes: &PluginChanges, plugin: &str) -> Option<String> {
 
 /// Only the user can read the file, because it has the secret values of the request.
 pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) -> Outcome {
+    // `from_deck` lists the routes, services and consumers that decK has to create first.
     let format = if files.lists_plugins || !plan.report.from_deck.is_empty() {
         FORECAST_FORMAT
     } else {

@@ -96,7 +96,8 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
     })
 }
 
-/// What agents cannot see of requests. Nodes with the same causes share a note.
+/// Notes on blind spots: details of Kong's traffic that an agent cannot observe. Nodes with the
+/// same causes share a note.
 fn list_notes(nodes: &[&NodeView]) -> Vec<Note> {
     let mut notes: Vec<Note> = Vec::new();
     for item in nodes

@@ -20,6 +20,7 @@ const CANDIDATES_SHOWN: usize = 10;
 pub enum Purpose {
     /// A plugin without a running operation stands for its newest one.
     Read,
+    /// A plugin without a running operation is an error.
     Change,
 }
 

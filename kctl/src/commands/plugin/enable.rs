@@ -153,7 +153,8 @@ fn ensure_disabled(view: OperationView) -> Outcome<OperationView> {
             .hint(format!("kctl operation status {id} -w"))
             .into());
     }
-    if !view.batch.is_empty() {
+    let is_part_of_batch = !view.batch.is_empty();
+    if is_part_of_batch {
         let message = format!(
             "{plugins} was disabled together with other plugins and can only be enabled with them"
         );

@@ -63,6 +63,7 @@ pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
         }
     }
 
+    // Programs get the list even if it is empty; people get a sentence instead.
     if !rows.is_empty() || !ctx.printer.is_table() {
         ctx.printer.print_list(
             &rows,
@@ -121,6 +122,7 @@ pub(super) fn compare_with_installed(offered: &RockVersion, plugin: &PluginView)
         .origin
         .as_ref()
         .map_or(&plugin.version, |origin| &origin.version);
+    // If the installed version cannot be parsed, every offer counts as newer.
     RockVersion::parse(installed).map_or(Ordering::Greater, |installed| offered.compare(&installed))
 }
 

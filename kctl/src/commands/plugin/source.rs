@@ -113,8 +113,9 @@ impl SourceArgs {
     }
 
     pub fn request_with(&self, options: Options) -> Result<Request, Fault> {
+        let working_dir = Path::new("");
         let references =
-            Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
+            Reference::parse_all(self.words(), |word| Reference::parse(word, working_dir))?;
         Ok(Request::new(options, references))
     }
 }
@@ -130,6 +131,7 @@ pub async fn run_without_cluster(
     let destination = Destination {
         cluster: None,
         kong,
+        // Do not prompt for permission to use the public rocks server.
         may_ask: false,
     };
     let lock = add_dependencies(&mut fetched, &mut plugins, &destination).await?;
@@ -202,6 +204,7 @@ pub fn lint_silently(
         };
 
         let place = format_location(&error.file, error.line as usize);
+        // The message may begin with its location already, which must not appear twice.
         let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
         let other_errors = report.errors - 1;
         let version = &report.kong;

@@ -132,17 +132,20 @@ pub async fn inherit_options(
     options.apply(package)
 }
 
+/// The server options of the installed release. `new` has those of the release that replaces it.
 async fn read_installed(
     ctx: &CommandContext,
     view: &PluginView,
     new: &ServerOptions,
 ) -> Result<ServerOptions, Fault> {
-    if view.files.iter().all(|file| file.path != SERVER_FILE) {
+    let has_options_file = view.files.iter().any(|file| file.path == SERVER_FILE);
+    if !has_options_file {
         return Ok(ServerOptions::default());
     }
     match release::download(&ctx.client, &view.digest, &view.version).await {
         Ok(package) => Ok(ServerOptions::of(&package)),
-        // A release that the members have lost must not prevent its upgrade.
+        // A release that the members have lost must not prevent its upgrade. The new release
+        // states both options, so it needs to inherit neither.
         Err(_) if new.args.is_some() && new.priority.is_some() => Ok(ServerOptions::default()),
         Err(fault) => Err(fault.hint(
             "kctl needs the installed release for its server's options; \
@@ -240,6 +243,7 @@ impl<'a> Takeover<'a> {
         }
         let plugin = &self.package.plugin;
         // An agent masks arguments that look secret. `has_all_args` says that it has masked none.
+        // An older agent reports neither that flag nor any arguments.
         let with_secret = self
             .servers
             .iter()

@@ -91,6 +91,7 @@ impl Report {
             comparison,
             warnings: BTreeSet::new(),
         };
+        // `background` has the plugin's calls outside of requests, such as `init_worker`.
         report.add_problems(&verdict::find_errors(&run.background, release));
         report.warn_of_needs(&run.background);
 

@@ -22,6 +22,7 @@ use crate::ledger::Ledger;
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a Kong that was asked to end together with its agent.
 const KONG_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How the node's Kong ended.
@@ -32,8 +33,8 @@ pub enum Ending {
     Crashed,
 }
 
-/// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that
-/// still serves.
+/// Whether the stopping agent should say goodbye: only if its Kong ends too. Otherwise the cluster
+/// would forget a Kong that still serves.
 pub async fn is_due(gateway: &dyn Runtime) -> bool {
     let kong_exit = async {
         while gateway.observe().await.facts.state != KongState::Down {
@@ -51,7 +52,7 @@ pub async fn is_due(gateway: &dyn Runtime) -> bool {
 async fn is_machine_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
     systemctl.arg("is-system-running").kill_on_drop(true);
-    let outcome = tokio::time::timeout(KONG_EXIT_TIMEOUT, systemctl.output()).await;
+    let outcome = tokio::time::timeout(SYSTEMCTL_TIMEOUT, systemctl.output()).await;
     matches!(outcome, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }
 

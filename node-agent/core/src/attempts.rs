@@ -32,11 +32,14 @@ const MIN_PAUSE_MS: u64 = 500;
 const MAX_PAUSE_MS: u64 = 5_000;
 /// Keeps the doubling from overflowing.
 const MAX_DOUBLINGS: u32 = 10;
-/// Longest pause while the database is away: the next try may be a rollback.
+/// Longest pause while the database is unreachable. It is short, because the next try may be a
+/// rollback.
 const DATABASE_PAUSE_MS: u64 = 1_000;
 
 /// How many passed preflights a plugin keeps. The release to test and the one to run may differ.
 const KEPT_PASSES: usize = 2;
+/// A `not_before` that has always passed.
+const AT_ONCE: Timestamp = Timestamp(0);
 
 /// The latest [`Attempt`] of each plugin. The field names are the disk format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -250,6 +253,7 @@ impl Attempts {
     /// The first failure of several plugins together is not final. Any of them may be the cause, so
     /// each is tried alone next.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
+        // Plugins may still share a try after they were marked `alone`. That failure is final.
         let were_tried_alone = plugins
             .iter()
             .all(|(plugin, grant)| self.must_go_alone(plugin, *grant));
@@ -316,7 +320,7 @@ impl Attempts {
         let attempt = self.attempt_for_grant(plugin, grant);
         attempt.waiting = None;
         attempt.waits_in_a_row = 0;
-        attempt.not_before = Timestamp(0);
+        attempt.not_before = AT_ONCE;
         attempt.in_use = false;
     }
 

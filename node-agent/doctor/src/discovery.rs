@@ -134,6 +134,7 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         prefix: known_prefix.or(start_prefix.map(absolute)),
         bin,
         nginx_conf: options.nginx_conf.clone(),
+        // No token, certificate or key for the Admin API is configured yet.
         credentials: Credentials::new(None, None, None),
         limit: COMMAND_TIMEOUT,
         surroundings: Default::default(),
@@ -162,8 +163,12 @@ fn find_prefix(options: &KongSection) -> Result<Option<PathBuf>, Fault> {
         .prefix
         .clone()
         .or_else(|| prefix_of(options.conf.as_deref()?));
-    if prefix.is_some() || process::prefixes().is_empty() {
+    if prefix.is_some() {
         return Ok(prefix);
+    }
+    let is_any_kong_running = !process::prefixes().is_empty();
+    if !is_any_kong_running {
+        return Ok(None);
     }
     locate::prefix()
         .map(Some)
@@ -219,6 +224,7 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
         .ok()?
         .conf
         .get("prefix")?;
+    // Collecting the components drops a trailing or doubled `/`.
     let prefix: PathBuf = Path::new(&written).components().collect();
     (prefix.is_absolute() && KongEnv::path(&prefix, &dialect).exists()).then_some(prefix)
 }
@@ -308,7 +314,7 @@ fn runs_as_written(location: &KongLocation) -> Option<bool> {
             .trim_end_matches('/')
             .replace(' ', "")
     };
-    let is_running = |(key, value): (&String, &String)| {
+    let is_in_effect = |(key, value): (&String, &String)| {
         prepared
             .get(key)
             .is_some_and(|running| normalize(running) == normalize(value))
@@ -317,7 +323,7 @@ fn runs_as_written(location: &KongLocation) -> Option<bool> {
         written
             .iter()
             .filter(|(_, value)| !value.is_empty())
-            .all(is_running),
+            .all(is_in_effect),
     )
 }
 

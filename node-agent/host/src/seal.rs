@@ -38,7 +38,8 @@ pub struct Seal {
     ruleset: OwnedFd,
     /// Gets a byte for each refused socket, so that Kong's worker can count them too.
     refusals: File,
-    /// A pipe without data. Dropping the seal closes it, which ends the threads of [`Self::spawn`].
+    /// The two ends of a pipe without data.
+    /// Dropping the seal closes it, which ends the threads of [`Self::spawn`].
     alive: PipeReader,
     _keep_alive: PipeWriter,
 }
@@ -123,6 +124,7 @@ impl Seal {
 
             filter.refuse_until_closed(&alive, || {
                 was_refused.store(true, Ordering::Relaxed);
+                // The file's length is the number of refusals.
                 if let Err(error) = refusals.write_all(b".") {
                     tracing::warn!(%error, "cannot count a refused socket");
                 }

@@ -65,6 +65,7 @@ impl Installation {
                     executables.push(path.clone());
                 }
             }
+            // If the executable is a link, the tree may be above its target or above the link.
             places.extend(fs::canonicalize(&file));
             places.push(file);
             places.extend(script_paths);
@@ -190,6 +191,7 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
 /// The absolute paths in a script, and the system's tree; none for another kind of file.
 fn paths_in_script(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
+    // An unreadable file leaves `head` empty, and so counts as no script.
     let _unreadable =
         guarded::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
     let Some(script) = head.strip_prefix(b"#!").map(String::from_utf8_lossy) else {

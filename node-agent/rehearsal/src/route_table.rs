@@ -127,6 +127,7 @@ impl RouteTable {
         target: &[u8],
     ) -> Result<Attribution, Miss> {
         let path = extract_path(target).ok_or(Miss::NoRoute)?;
+        // Skip parsing the host if no route tests it.
         let host = host.filter(|_| self.matches_by_host).and_then(extract_host);
         let request = Request {
             methods: Methods::of_request(method),

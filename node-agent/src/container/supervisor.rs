@@ -131,6 +131,7 @@ impl Supervisor {
         scratch::remove_leftovers(&self.prefix);
 
         output::flush(&self.output).await;
+        // Reap the processes that were killed above.
         self.reap();
         Exit {
             code,

@@ -375,6 +375,7 @@ impl Luarocks {
             return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
         let output = outcome.map_err(spawn_failure)?;
+        // Dropping the group kills it, which is wanted only on the early returns above.
         group.detach();
 
         if output.status.success() {

@@ -16,7 +16,7 @@ pub(super) struct MemberSearch {
     /// again.
     last_reachable: Option<String>,
     /// The leader that the present attempt goes to.
-    leader: Option<String>,
+    attempted_leader: Option<String>,
     /// The last leader that did not answer.
     pub unreachable_leader: Option<String>,
 }
@@ -32,18 +32,19 @@ impl MemberSearch {
         Self {
             position,
             next: None,
+            // The configured address counts as reachable until it fails.
             last_reachable: Some(configured),
-            leader: None,
+            attempted_leader: None,
             unreachable_leader: None,
         }
     }
 
     /// Chooses the address to try. `member_at` returns the known member at a round-robin position.
     pub(super) fn next_url(&mut self, member_at: impl FnOnce(usize) -> String) -> String {
-        self.leader = None;
+        self.attempted_leader = None;
         match self.next.take() {
             Some(Next::Leader(url)) => {
-                self.leader = Some(url.clone());
+                self.attempted_leader = Some(url.clone());
                 url
             }
             Some(Next::LastReachable(url)) => url,
@@ -73,7 +74,7 @@ impl MemberSearch {
     }
 
     pub(super) fn record_failure(&mut self, url: &str) {
-        if let Some(leader) = self.leader.take() {
+        if let Some(leader) = self.attempted_leader.take() {
             self.unreachable_leader = Some(leader);
         }
         if self.last_reachable.as_deref() == Some(url) {

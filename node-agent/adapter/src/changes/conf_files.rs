@@ -38,8 +38,10 @@ impl Kong {
     /// Applies the change to the current kong.conf. Reads the file again and retries if another
     /// program has written it in between.
     pub(super) fn write_conf(&self, change: &ConfChange) -> Result<(), Failure> {
-        for attempt in 1.. {
+        let mut attempt = 1;
+        loop {
             let (conf, edited) = self.read_and_edit_conf(change)?;
+            // A kong.conf that does not exist yet is written even without an edit.
             if edited == conf.text && !conf.is_new {
                 return Ok(());
             }
@@ -49,11 +51,12 @@ impl Kong {
             self.record_pending_edit(&conf, &edited)?;
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
-                Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {}
+                Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {
+                    attempt += 1;
+                }
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
     }
 
     /// Saves what a rollback needs: the plugin names that the edit adds and removes, a backup of
@@ -72,10 +75,14 @@ impl Kong {
             .plan_backup(&backup_dir)
             .map_err(|error| conf.write_failure(&error))?;
         let backup = backup_path.as_deref().map(|path| (path, &*conf.text));
-        let prepared =
-            (self.dialect().reload_method != ReloadMethod::Restart).then(|| self.prepared_path());
+        let prepared = self.has_prepare_command().then(|| self.prepared_path());
         self.state_file
             .record_intent(pending, backup, prepared.as_deref())
+    }
+
+    /// The versions that need a restart for a change are also too old to have `kong prepare`.
+    fn has_prepare_command(&self) -> bool {
+        self.dialect().reload_method != ReloadMethod::Restart
     }
 
     /// The file to which `kong prepare` writes the effective settings: `.kong_env` in the prefix.
@@ -94,7 +101,7 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        if self.dialect().reload_method == ReloadMethod::Restart {
+        if !self.has_prepare_command() {
             return Ok(());
         }
         // Kong deletes the old `.kong_env` before it writes the new one.

@@ -59,6 +59,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
+        // Without an Admin API, the proof rests on the processes, the files and the log.
         let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
@@ -141,7 +142,9 @@ impl Kong {
 pub(crate) fn check_workers_loaded(prepared: &KongEnv, tree: &ProcessTree) -> Result<(), Failure> {
     let prepared_at = process::ticks_of(prepared.modified);
     let is_new = |worker: ProcessId| worker.started + ROUNDING_TICKS >= prepared_at;
-    check_worker_set(tree, prepared.worker_processes().unwrap_or(1), is_new)
+    // With `auto`, the number of workers is unknown, so one is enough.
+    let min_workers = prepared.worker_processes().unwrap_or(1);
+    check_worker_set(tree, min_workers, is_new)
 }
 
 /// Checks that all workers that take connections are new, and that none is missing or still

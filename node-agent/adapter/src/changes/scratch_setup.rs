@@ -111,6 +111,7 @@ impl Kong {
     ) -> Result<PreflightCheck, Failure> {
         let prepared = match self.read_prepared() {
             Ok(prepared) if !checks.is_empty() => prepared,
+            // No plugin needs its configurations tested, or there are no settings to find them by.
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
         };
 
@@ -138,6 +139,7 @@ impl Kong {
 
     /// Whether the preflight may pass although reading the configurations ended with `failure`.
     fn can_skip_configs(&self, failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
+        // An outage is transient, so the agent retries later instead of skipping the check.
         if failure.code == Code::DATABASE_UNREACHABLE {
             return false;
         }
@@ -241,10 +243,12 @@ impl Kong {
             && self.is_self_contained_upgrade(wanted, prepared)
         {
             let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
+            // Meanwhile test nginx's configuration, whose result is cached for the reload.
             (quick_result, ()) = join(quick_test, self.test_nginx_ahead(prepared)).await;
         }
         let result = match quick_result {
             Some(result) => result,
+            // The quick test did not apply, or reached no verdict.
             None => runner.test_change(&edited, &conf.text).await,
         };
 
@@ -275,6 +279,7 @@ impl Kong {
         self.read_declared_plugins(prepared)?;
 
         let entities_check = self.check_reload_keeps_entities(prepared, &wanted.unlisted);
+        // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
             result?;
         }

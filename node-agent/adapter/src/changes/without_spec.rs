@@ -21,8 +21,8 @@ impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
     ///
     /// # Errors
-    /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays prepared from the
-    /// file, whatever runs.
+    /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays
+    /// prepared from the file, whatever runs.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;
         self.detect_version().await?;
@@ -32,7 +32,8 @@ impl Kong {
         let names = conf.conf.plugins()?;
 
         self.check_owns_servers()?;
-        self.check_reload_keeps_entities(&prepared, &Default::default())
+        let no_removed_plugins = Default::default();
+        self.check_reload_keeps_entities(&prepared, &no_removed_plugins)
             .await?;
         self.check_posted_config_allows(&prepared, &names, IfBroken::Reload)
             .await?;
@@ -40,9 +41,10 @@ impl Kong {
             .check_reload_preconditions(&prepared, &tree, &names)
             .await
         {
+            Ok(()) => {}
             // The reload may be what repairs an Admin API that does not answer.
-            Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
-            Err(_) | Ok(()) => {}
+            Err(failure) if admin_api::FAILURES.contains(&failure.code) => {}
+            Err(failure) => return Err(failure),
         }
 
         let cli = self.cli(Some(&tree))?;
@@ -52,9 +54,18 @@ impl Kong {
             ..WantedPlugins::default()
         };
         self.prepare(&cli, environment).await?;
-        self.reload(&wanted, &[], Purpose::Change, &cli, environment, &|_| {})
-            .await
-            .map_err(ReloadFailure::into_failure)
+        let no_new_releases = &[];
+        // The closure discards the reports of progress.
+        self.reload(
+            &wanted,
+            no_new_releases,
+            Purpose::Change,
+            &cli,
+            environment,
+            &|_| {},
+        )
+        .await
+        .map_err(ReloadFailure::into_failure)
     }
 
     /// Renders kong.conf into the prefix without a signal to Kong.
@@ -93,12 +104,13 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_RUNNING, message));
         }
+        let bytes_beyond_headroom = 0;
         ensure_room(
             &[
                 self.config.conf.parent().unwrap_or(Path::new("/")),
                 &self.config.state_dir,
             ],
-            0,
+            bytes_beyond_headroom,
         )?;
 
         let change = self.change_for(wanted);

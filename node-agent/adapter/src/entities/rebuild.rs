@@ -35,15 +35,18 @@ impl Kong {
         }
     }
 
-    /// Returns at once if this agent has waited since it last posted a configuration.
+    /// Returns at once if this agent has waited since it last posted a configuration. `text` is
+    /// that configuration.
     pub(super) async fn wait_for_rebuild(&self, text: &str) {
         if self.entities.is_rebuild_over() {
             return;
         }
+        // The timer starts here, so the work below counts towards it.
         let earliest_event = sleep(EVENT_THROTTLE);
         if let Some(tree) = ProcessTree::of(self.prefix()) {
             let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
             // A worker also sleeps while it waits for a vault, for DNS, or for a plugin's peer.
+            // Kong needs DNS for the `targets` of upstreams.
             let may_use_network = text.contains("{vault://")
                 || text.contains("targets")
                 || self.may_have_configure_handler();
@@ -57,7 +60,8 @@ impl Kong {
         self.entities.end_rebuild();
     }
 
-    /// Kong calls each plugin's `configure` before it uses the rebuilt plugins.
+    /// Kong calls each plugin's `configure` before it uses the rebuilt plugins. Returns `true` when
+    /// in doubt.
     fn may_have_configure_handler(&self) -> bool {
         let Ok(prepared) = self.read_prepared_cached() else {
             return true;

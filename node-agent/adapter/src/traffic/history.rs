@@ -39,11 +39,13 @@ impl Kong {
     ) -> LogHistory {
         let mut lines =
             sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.traffic.routes());
+        // A batch without a time has no place in the history.
         lines.batches.retain(|batch| batch.period.is_some());
         // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
         // Past lines are not compared with that log, so blame the upstream for all.
         for batch in &mut lines.batches {
-            batch.blame_upstream(u32::MAX);
+            let no_limit = u32::MAX;
+            batch.blame_upstream(no_limit);
         }
         let answers = sum_by_second(&lines);
         // A Kong without a proxy listener has no traffic that could be missing.
@@ -53,10 +55,10 @@ impl Kong {
                 .as_ref()
                 .is_some_and(|log| shows_the_past(log, &lines));
 
-        let started = tree.serving().map(|worker| worker.started).min();
+        let oldest_worker_start = tree.serving().map(|worker| worker.started).min();
         let last_line = lines.batches.last().and_then(|batch| batch.period);
         sampler.sources.begin(
-            process::time_of(started.unwrap_or(tree.master.started)),
+            process::time_of(oldest_worker_start.unwrap_or(tree.master.started)),
             last_line.map(|period| period.latest),
         );
         sampler.sources.add_answers(lines.batches, sample);
@@ -137,6 +139,7 @@ fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
         .batches
         .iter()
         .filter_map(|batch| Some((batch.period?.earliest, Counts::from(batch.counts))));
+    // Lines in another format, such as the sessions of a stream proxy, count without a status.
     let sessions = lines.sessions.iter().map(|(&time, &requests)| {
         (
             time,
@@ -148,7 +151,8 @@ fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
     });
     let mut seconds = BTreeMap::<Timestamp, Counts>::new();
     for (time, counts) in responses.chain(sessions) {
-        *seconds.entry(time.minus_ms(time.0 % 1_000)).or_default() += counts;
+        let start_of_second = time.minus_ms(time.0 % 1_000);
+        *seconds.entry(start_of_second).or_default() += counts;
     }
     seconds.into_iter().collect()
 }

@@ -145,6 +145,7 @@ impl Sampler {
         routes: &mut Routes,
     ) -> Inputs {
         let now = Timestamp::now();
+        // Lines of a buffered log may be older than the previous sample.
         let age = if self.sources.is_buffered() {
             Age::Before(now)
         } else {
@@ -163,6 +164,7 @@ impl Sampler {
         }
         Inputs {
             lines,
+            // If the error log was not read in full, the failures are unknown rather than zero.
             failures: sample
                 .unreadable
                 .is_none()
@@ -175,9 +177,11 @@ impl Sampler {
         let Some(log) = &mut self.access_log else {
             return Lines::default();
         };
-        log.read(age, &mut self.probes, &mut |response, segment| {
+        log.read(age, &mut self.probes, &mut |response, admin_segment| {
             let target = response.target?;
-            if segment.is_some_and(|segment| !routes.names_segment(target, segment)) {
+            // A path that begins like one of the Admin API, such as `/plugins`, may have gone
+            // there. It counts only if a route spells out that first segment.
+            if admin_segment.is_some_and(|segment| !routes.names_segment(target, segment)) {
                 return None;
             }
             routes.attribute(
@@ -278,14 +282,16 @@ fn find_route_of_entry(
     let (request, host) = upstreams::parse_context(entry.context)?;
     let (method, target) = split_request_line(request.as_bytes())?;
     let host = host.map(str::as_bytes);
+    let unknown_status = None;
     match fields {
         Some(fields) if fields.path => routes.attribute(
             fields.method.then_some(method),
             if fields.host { host } else { None },
             target,
-            None,
+            unknown_status,
         ),
-        _ => routes.attribute(Some(method), host, target, None),
+        // An access log without paths gives no routes to agree with.
+        _ => routes.attribute(Some(method), host, target, unknown_status),
     }
 }
 

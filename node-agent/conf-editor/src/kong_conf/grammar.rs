@@ -408,6 +408,7 @@ fn may_change_as_number(value: &[u8]) -> bool {
     let is_plain_integer = number.len() <= MAX_EXACT_DIGITS
         && number.iter().all(u8::is_ascii_digit)
         && !has_leading_zero;
+    // Lua also reads hexadecimal numbers, with `p` before their exponent.
     let has_only_number_chars = number.iter().all(|b| {
         b.is_ascii_hexdigit() || matches!(b, b'x' | b'X' | b'p' | b'P' | b'+' | b'-' | b'.')
     });

@@ -62,7 +62,8 @@ pub fn is_own_key(key: &str) -> bool {
 }
 
 impl KongConf {
-    /// The names of all plugin servers.
+    /// The names of all plugin servers. Empty if the list is not plain text, such as a reference to
+    /// a vault.
     pub fn servers(&self) -> BTreeSet<String> {
         directive::names_in(self, NAMES)
             .unwrap_or_default()

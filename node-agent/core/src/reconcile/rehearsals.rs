@@ -71,8 +71,10 @@ fn find_obstacle(
     if observed.kong.facts.state == KongState::Down {
         return Some("Kong does not run on the node");
     }
+    // Without a former release, there are no files to check.
     let former = observed.proven.listed.get(plugin)?;
-    // With the method `path`, the agent has no copy of its own.
+    // With the method `path`, the agent has no copy of its own. So a new release at the same path
+    // has replaced the former files.
     let is_overwritten =
         matches!(former.method, Method::Path { .. }) && former.method == release.method;
     let is_damaged = observed
@@ -141,6 +143,7 @@ pub(super) fn postpone_for_way_back(
 fn plugins_under_test(action: &Action) -> impl Iterator<Item = &PluginName> {
     match action {
         Action::Preflight { plugins, .. } => plugins.keys(),
+        // An empty iterator.
         _ => Default::default(),
     }
 }

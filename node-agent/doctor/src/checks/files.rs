@@ -120,8 +120,9 @@ fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Find
     // could otherwise trick root into making any file world-readable.
     let mut kong_dirs = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
+        let may_escape = file.iter().any(|part| part == "..");
         match find_kong_dir(file, name) {
-            Some(root) if file.iter().all(|part| part != "..") => kong_dirs.push(root),
+            Some(root) if !may_escape => kong_dirs.push(root),
             _ => return finding,
         }
     }

@@ -175,6 +175,7 @@ impl Trials<'_> {
                 Code::DATABASE_UNREACHABLE,
                 &load_failure.failure.message,
             ));
+            // `None` means untested, whereas an empty list means that all plugins load.
             facts.load_failures = None;
         }
     }
@@ -323,6 +324,7 @@ impl Trials<'_> {
             let shorter_list = plugin
                 .as_deref()
                 .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
+            // The message names no plugin that can be left out, so it counts for the whole list.
             let Some(shorter_list) = shorter_list else {
                 failures.push(LoadFailure {
                     plugin: None,
@@ -383,13 +385,13 @@ impl Trials<'_> {
             }
         };
 
-        let is_unusable = facts
+        let is_database_unusable = facts
             .database
             .trouble
             .as_ref()
             .is_some_and(|failure| DATABASE.contains(&failure.code));
         let has_admin_api_answered = facts.root().is_some();
-        if !has_admin_api_answered && !is_unusable {
+        if !has_admin_api_answered && !is_database_unusable {
             facts.database.in_use = self.export_used_plugins(facts, environment).await;
         }
     }
@@ -495,7 +497,10 @@ fn without_plugin(
     let conf = NodeConf::parse(text, grammar).ok()?;
     let names = conf.plugins().ok()?;
     let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
-    if let Ok(edited) = remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))) {
+    // The editor needs a Lua directory of kctl. A fixed one will do, because this edit changes only
+    // the list.
+    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
+    if let Ok(edited) = remove_plugin(&conf, name, &managed_path) {
         return Some((environment, edited));
     }
 
@@ -577,6 +582,7 @@ fn format_list_without(mut names: Vec<&str>, removed: &str) -> Option<String> {
     }
     names.retain(|name| *name != removed);
     if names.is_empty() {
+        // Kong's word for an empty list.
         names.push("off");
     }
     Some(names.join(","))

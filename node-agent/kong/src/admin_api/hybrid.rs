@@ -45,6 +45,7 @@ impl AdminApi {
     pub async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
         const PATH: &str = "/clustering/data-planes";
         let (status, _) = self.request(Method::GET, &format!("{PATH}?size=1")).await?;
+        // A Kong without this endpoint answers 404, and one that is no control plane 400.
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
             return Ok(Vec::new());
         }

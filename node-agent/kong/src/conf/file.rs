@@ -86,6 +86,7 @@ impl ConfFile {
         let file = place.open().map_err(|e| read_failure(path, &e))?;
         // Take the metadata of the opened file, in case the path was replaced since the check.
         let metadata = file.metadata().map_err(|e| read_failure(path, &e))?;
+        // One more byte lets the parser reject a file that has grown too large since the check.
         file.take(MAX_BYTES as u64 + 1)
             .read_to_end(&mut text)
             .map_err(|e| read_failure(path, &e))?;
@@ -166,6 +167,7 @@ impl ConfFile {
 
     /// The kind of the file, if it is not a kong.conf.
     pub fn wrong_file_kind(&self) -> Option<WrongFileKind> {
+        // The test does not apply to the kong.yml of an old Kong.
         self.conf
             .as_conf()
             .and_then(|_| WrongFileKind::of(&self.text))

@@ -64,6 +64,7 @@ impl Unit {
         let words = |key| self.values(key).flat_map(str::split_whitespace);
         let user = words("User").next().unwrap_or("root");
         // `User` may be a numeric id that has no account.
+        // That id then stands for the group too.
         let without_account = || user.parse().ok().map(|number| Rights::new(number, number));
         let mut rights = Rights::of_account(user).or_else(without_account)?;
         rights.group = words("Group").find_map(find_group).unwrap_or(rights.group);
@@ -140,6 +141,7 @@ impl Unit {
             .unwrap_or_default()
             .trim_start_matches('!')
         {
+            // systemd's default for a system service.
             "" => Some("/".into()),
             folder => Some(PathBuf::from(folder)).filter(|folder| folder.is_absolute()),
         }

@@ -37,8 +37,10 @@ pub struct Exits {
 
 impl Server {
     pub fn exits(&self) -> Exits {
+        // The file is missing until the first exit.
         let exits = self.read_exits().unwrap_or_default();
         Exits {
+            // The server's user can write this text, and it ends up in messages.
             last: exits.last.replace(char::is_control, " "),
             ..exits
         }

@@ -29,8 +29,11 @@ impl Change {
     /// Lowers the severity to `limit`, if it is higher.
     pub fn at_most(self, limit: Severity) -> Self {
         // Milder severities sort later.
-        let severity = self.severity.max(limit);
-        Self { severity, ..self }
+        let milder = self.severity.max(limit);
+        Self {
+            severity: milder,
+            ..self
+        }
     }
 
     pub fn is_failure(&self) -> bool {

@@ -23,6 +23,7 @@ pub fn scrub(plan: &Plan, text: &str) -> String {
 /// Words the uncaught error of `call`.
 pub(super) fn describe_error(plan: &Plan, call: &Call) -> String {
     let error = call.error.as_deref().unwrap_or_default();
+    // If the error names no file and line, the plugin's name takes their place.
     let (position, message) = split_position(error).unwrap_or((&call.plugin, error));
 
     let mut secrets = collect_secrets(plan);
@@ -54,6 +55,7 @@ fn mask(secrets: Vec<Value>, text: &str) -> String {
 
 fn collect_secrets(plan: &Plan) -> Vec<Value> {
     let mut secrets = vec![json!(plan.secrets)];
+    // The document is the rehearsal's declarative configuration: one list per kind of entity.
     let lists = plan.document.as_object().into_iter().flatten();
     for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
@@ -80,6 +82,7 @@ fn split_into_words(probe: &Probe) -> impl Iterator<Item = &str> {
 /// password of basic authentication.
 fn list_decodings(word: &str) -> Vec<String> {
     let percent_decoded = percent_decode_str(word).decode_utf8_lossy();
+    // The split into words has removed the `=` padding. Other text decodes to nothing.
     let base64_decoded = BASE64_STANDARD_NO_PAD.decode(word).unwrap_or_default();
     let name_and_password = String::from_utf8(base64_decoded).unwrap_or_default();
 

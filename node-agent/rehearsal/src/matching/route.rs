@@ -116,6 +116,7 @@ impl Route {
 
     /// Whether a client that sends its host as the SNI can use the route.
     pub fn accepts_sni(&self, requests: &[Draft]) -> bool {
+        // Over plain HTTP there is no SNI to test.
         !self.needs_https() || any_of(&self.snis, host_condition).may_match_any(requests)
     }
 
@@ -144,6 +145,7 @@ impl Route {
 fn any_of(list: &Value, to_condition: impl Fn(&str) -> Condition) -> Condition {
     let parts: Vec<_> = row::texts(list).into_iter().map(to_condition).collect();
     if parts.is_empty() {
+        // With no parts, `All` is always true, whereas `Any` would be false.
         Condition::All(parts)
     } else {
         Condition::Any(parts)

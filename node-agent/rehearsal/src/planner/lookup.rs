@@ -52,7 +52,9 @@ impl<'a> Lookup<'a> {
 
     /// The first [`MAX_SCANNED_ROUTES`] HTTP routes of the workspace.
     pub async fn list_first_routes(&self) -> Result<Vec<Route>, Failure> {
-        let scan = self.scan_routes(Query::FirstRoutes, &|_| true);
+        let any_route = |_: &Route| true;
+        // The scan is lazy: it runs only if nothing is cached.
+        let scan = self.scan_routes(Query::FirstRoutes, &any_route);
         self.first_routes.get_or_read(scan).await
     }
 

@@ -46,6 +46,7 @@ impl Selection {
     pub fn new(table: &RouteTable, selector: &RouteSelector, plugins: &PluginScopes) -> Self {
         let mut selection = Self::default();
         selection.add_routes(table, &Effects::new(selector, plugins));
+        // Count now, before the cohorts join the routes in `affected`.
         let route_count = selection.affected.len() as u32;
         selection.add_cohorts(table);
 

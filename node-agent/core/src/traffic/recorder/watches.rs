@@ -99,7 +99,8 @@ impl Recorder {
     }
 
     /// Returns the probes to send now. They stay due until [`Self::record_probe_answers`] has their
-    /// answers. A watch without probes is returned once, with an empty list.
+    /// answers. A watch without probes is returned once, with an empty list, so that the caller
+    /// learns of its start.
     fn collect_due_probes<'a>(
         &mut self,
         due_watches: BTreeMap<&'a PluginName, DueWatch<'a>>,
@@ -154,6 +155,7 @@ impl Recorder {
 
         let watch = Watch {
             grant,
+            // `None` means that requests cannot be counted, as opposed to none so far.
             requests: self.can_count_requests.then_some(0),
             ..Watch::default()
         };
@@ -196,6 +198,7 @@ impl Recorder {
 
     /// Stores the outcome of the probes in the plugin's watch.
     pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
+        // Stop looking for the probes in the log, so that no later request is taken for one.
         self.uncounted_probes = 0;
         let Some(active) = self.watches.get_mut(plugin) else {
             return;

@@ -145,8 +145,10 @@ impl Snapshot {
         let depth = 0;
         let mut database_root = None;
         self.walk(self.root, database.as_bytes(), depth, &mut |record| {
+            // `walk` matches by prefix, and the exact name sorts first.
             database_root = database_root.or(u64_at(record, offset::ROOT_PAGE));
         })?;
+        // A missing database reads as an empty one.
         self.walk(
             database_root.unwrap_or(NO_PAGE),
             prefix.as_bytes(),

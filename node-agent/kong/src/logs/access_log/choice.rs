@@ -176,7 +176,9 @@ pub fn choose(prefix: &Path, prepared: &KongEnv) -> Result<ChosenLog, NoLog> {
     let master = ProcessTree::of(prefix).map(|tree| tree.master.pid);
     let is_readable = |name: &str| {
         master.is_none_or(|master| {
-            LogFile::near_end(&log_file::locate_for(master, prefix, name), 0).is_written_by(master)
+            let path = log_file::locate_for(master, prefix, name);
+            let bytes_before_end = 0;
+            LogFile::near_end(&path, bytes_before_end).is_written_by(master)
         })
     };
     choose_readable(prefix, |key| prepared.get(key), is_readable)
@@ -305,6 +307,7 @@ fn format_name_of(log: &Directive) -> String {
 fn find_option<'a>(log: &'a Directive, prefix: &str) -> Option<&'a str> {
     log.args
         .iter()
+        // The path and the format come before the options.
         .skip(2)
         .find_map(|option| option.strip_prefix(prefix))
 }

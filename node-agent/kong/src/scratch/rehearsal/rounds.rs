@@ -23,6 +23,7 @@ const MAX_REPEATS: usize = 100;
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 /// How many other plugins a request may skip to reach the tested one and the upstream.
 const MAX_SKIPPED: usize = 4;
+static SKIP_NO_PLUGINS: BTreeSet<String> = BTreeSet::new();
 
 /// Kong hangs or has crashed, or the time is up.
 struct EndedEarly;
@@ -44,7 +45,8 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// The same schedule, with repeats of the requests at these positions.
+    /// The same schedule, with repeats of the requests at these positions. They take turns until
+    /// there are [`MAX_REPEATS`].
     pub fn repeating(&self, suspects: &BTreeSet<usize>) -> Self {
         Self {
             repeats: suspects.iter().copied().cycle().take(MAX_REPEATS).collect(),
@@ -77,7 +79,7 @@ impl<'a> Schedule<'a> {
     /// Sends the rounds, and then their bypasses.
     async fn send_rounds(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
         for index in self.order_rounds() {
-            let exchange = sender.send(&self.requests[index], &BTreeSet::new()).await?;
+            let exchange = sender.send(&self.requests[index], &SKIP_NO_PLUGINS).await?;
             run.exchanges.entry(index).or_default().push(exchange);
         }
 
@@ -104,7 +106,7 @@ impl<'a> Schedule<'a> {
     async fn send_repeats(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
         for index in &self.repeats {
             let request = &self.requests[*index];
-            let mut exchange = sender.send(request, &BTreeSet::new()).await?;
+            let mut exchange = sender.send(request, &SKIP_NO_PLUGINS).await?;
             sender.add_bypass(request, &mut exchange).await?;
             run.exchanges.entry(*index).or_default().push(exchange);
         }

@@ -80,6 +80,7 @@ pub fn has_start_command(conf: &Conf) -> bool {
 pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
         let Some(query) = &server.query else { continue };
+        // A command that cannot run has no output, which fails as invalid JSON below.
         let stdout = std::process::Command::new("/bin/sh")
             .args(["-c", query])
             .output()
@@ -140,6 +141,7 @@ async fn keep_running(name: String, start: String) {
             return;
         };
 
+        // Imitate Kong's log line. Every signal is reported as SIGKILL.
         let cause = status
             .code()
             .map_or("signal 9".to_owned(), |code| format!("exit {code}"));

@@ -36,6 +36,7 @@ fn show(node: &Node) -> Answer {
         ("_transform".to_owned(), json!(false)),
     ]);
     for kind in KINDS {
+        // The Lua engine converts the stored entities to the schemas that are loaded now.
         let mut rows = node
             .engine
             .read(kind, data.all(kind).cloned().collect())
@@ -129,6 +130,7 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
 
 /// Kong's answer to an invalid configuration.
 fn to_api_error(mut error: ParseError, query: &Value) -> ApiError {
+    // Kong itself fails on this input, and answers 500 instead of listing the errors.
     if error.is_thrown {
         return crud::to_api_error(Refusal::Thrown(error.text));
     }

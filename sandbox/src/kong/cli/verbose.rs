@@ -25,6 +25,7 @@ pub fn debug(args: &Args, line: impl FnOnce() -> String) {
 /// Prints the versions.
 pub fn print_versions(args: &Args) {
     verbose(args, || format!("Kong: {}", version::simulated()));
+    // The stand-in has none of these components, so their versions are fixed.
     for line in [
         "ngx_lua: 10026",
         "nginx: 1025003",

@@ -23,7 +23,8 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
         ("prefix", prefix),
         ("proxy_listen", proxy_listen),
         ("admin_listen", admin_listen),
-        // The stand-in keeps any kind of database in the directory that its first host names.
+        // The stand-in for Kong simulates a database in a directory, which `pg_host` names. So it
+        // treats Cassandra like Postgres.
         ("database", "postgres".to_owned()),
         ("pg_host", database_host(root).unwrap_or_default()),
         ("lua_package_path", lua_path),
@@ -59,6 +60,7 @@ fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
             let names: Vec<String> = items.iter().filter_map(scalar_text).collect();
             Ok(Some(names.join(",")))
         }
+        // The wording, with its grammar mistake, is Kong's.
         Some(_) => Err(format!("{key}: must be a array")),
     }
 }

@@ -58,7 +58,7 @@ pub enum CycleError {
 /// not count.
 pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
     if version::is_before_0_9() {
-        // The command line has put it into the master's environment.
+        // These versions are the exception: a variable of the master names their YAML file.
         let path = std::env::var("KONG_CONF").unwrap_or_default();
         let text = Conf::read_file(path.as_ref())?;
         return Conf::from_yaml(&text).map_err(|errors| errors.join("\n"));
@@ -86,6 +86,7 @@ impl Cycle {
     ) -> Result<Self, CycleError> {
         let search = prefix::read_search_paths(prefix)
             .map_err(|error| CycleError::Conf(error.to_string()))?;
+        // Without a database, Kong 3 needs LMDB, which a custom nginx template may not set up.
         if version::since(3, 0, 0) && !conf.has_database() && !template::has_lmdb(&conf) {
             return Err(CycleError::Lua("no LMDB environment defined".into()));
         }
@@ -126,6 +127,7 @@ impl Cycle {
         Ok(Self {
             conf,
             engine: Rc::new(engine),
+            // The master adds the sockets afterwards.
             listeners: Vec::new(),
             workers,
             shutdown_timeout,

@@ -83,6 +83,7 @@ fn announce_debug_token(host: &Host) {
         .map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
     log::write(
         "notice",
+        // The text, including the Lua position, imitates that of a real Kong.
         &format!(
             "[lua] init.lua:794: init(): [request-debug] token for request debugging: {token}"
         ),

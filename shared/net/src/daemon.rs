@@ -58,6 +58,7 @@ impl Daemon {
         if let Some(token) = args.get_one::<String>("join-token") {
             tls::set_join_token(token);
         }
+        // clap requires `--config` unless the caller has changed `command`.
         let config = args
             .get_one::<PathBuf>("config")
             .cloned()
@@ -127,14 +128,15 @@ impl Daemon {
     {
         let internal =
             |what: &str, e: std::io::Error| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
-        let mut runtime = match self.threads {
+        let mut builder = match self.threads {
             0 => tokio::runtime::Builder::new_current_thread(),
-            _ => tokio::runtime::Builder::new_multi_thread(),
+            threads => {
+                let mut builder = tokio::runtime::Builder::new_multi_thread();
+                builder.worker_threads(threads);
+                builder
+            }
         };
-        if self.threads > 0 {
-            runtime.worker_threads(self.threads);
-        }
-        let runtime = runtime
+        let runtime = builder
             .enable_all()
             .build()
             .map_err(|e| internal("cannot start the runtime", e))?;

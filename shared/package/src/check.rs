@@ -129,7 +129,8 @@ fn check_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
             format!("{} is compiled Lua", quote_name(file)),
         ));
     }
-    if path::normalize(file.as_bytes())? != *file || file.is_empty() || path::is_hidden(file) {
+    let is_normalized = path::normalize(file.as_bytes())? == *file;
+    if !is_normalized || file.is_empty() || path::is_hidden(file) {
         return Err(packing_error(
             Code::PATH_INVALID,
             format!("{} cannot be a path in a release", quote_name(file)),

@@ -29,6 +29,7 @@ impl Package {
         }
         check::check_extra_modules(&self, &extras)?;
         self.extras = sort_and_hash(extras);
+        // A generated version contains the digest, which has just changed.
         Ok(self.with_fresh_version())
     }
 }
@@ -42,6 +43,7 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
         ))
     };
 
+    // Only the check matters here: it fails for an invalid path.
     path::normalize(file.as_bytes())?;
     let Some(stem) = path::module_stem(file) else {
         return invalid("is not a Lua module");

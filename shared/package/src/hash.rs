@@ -34,7 +34,8 @@ pub fn digest_of<'a>(
     plugin: &PluginName,
     files: impl IntoIterator<Item = &'a FileEntry>,
 ) -> Digest {
-    digest_with(plugin, files, [])
+    let no_extras = [];
+    digest_with(plugin, files, no_extras)
 }
 
 /// Like [`digest_of`], for a release with extra modules. If there are any, the first line is
@@ -141,6 +142,7 @@ fn walk(
         let Ok(name) = entry.file_name().into_string() else {
             return invalid("has a name that is not UTF-8", &path);
         };
+        // A mounted Kubernetes ConfigMap has its files in `..data`. They count through their links.
         if name.starts_with("..") {
             continue;
         }

@@ -16,6 +16,7 @@ pub(super) fn split_ustar_path(path: &str) -> Option<(&str, &str)> {
     if path.len() <= NAME_FIELD_LEN {
         return Some(("", path));
     }
+    // Split at the first `/` after which the name fits, which gives the shortest prefix.
     let (at, _) = path
         .match_indices('/')
         .find(|(at, _)| path.len() - at - 1 <= NAME_FIELD_LEN)?;
@@ -39,8 +40,8 @@ pub(super) fn canonical_header(path: &str, size: u64) -> Option<Header> {
     Some(header)
 }
 
-/// Writes an artifact of files that are in its order: each with its path in a Lua root, its size
-/// and its content.
+/// Writes an artifact. Each item of `files` is a path below a Lua root, a size and the content. The
+/// caller has to sort them.
 pub(super) fn write_files(
     files: impl Iterator<Item = io::Result<(String, u64, impl Read)>>,
     out: &mut impl Write,
@@ -55,6 +56,7 @@ pub(super) fn write_files(
         io::copy(&mut content.take(size), out)?;
         out.write_all(&[0; BLOCK][..padding(size)])?;
     }
+    // Two blocks of zeros end a tar archive.
     out.write_all(&[0; 2 * BLOCK])
 }
 

@@ -25,6 +25,7 @@ pub fn statement(plugin: &PluginName, digest: &Digest) -> String {
 /// # Errors
 /// `SIGNATURE_KEY_INVALID`.
 pub fn parse_public_key(text: &str) -> Result<String, Fault> {
+    // In minisign's file, the key is the last line, after a comment.
     let key = text.trim().lines().next_back().unwrap_or_default().trim();
     match PublicKey::from_base64(key) {
         Ok(_) => Ok(key.to_owned()),
@@ -63,7 +64,8 @@ pub fn check_subject(text: &str, plugin: &PluginName, digest: &Digest) -> Result
     let signature = parse_signature(text)?;
     let comment = signature.trusted_comment();
     // kctl puts the signed text into the comment. A signature made with minisign may have any.
-    if comment.contains(" sha256:") && comment != statement(plugin, digest).trim() {
+    let names_release = comment.contains(" sha256:");
+    if names_release && comment != statement(plugin, digest).trim() {
         let message = format!("the signature is for {comment}, not for {plugin} {digest}");
         return Err(Fault::new(Code::SIGNATURE_INVALID, message)
             .hint("the sources have changed: sign them again with kctl plugin sign"));

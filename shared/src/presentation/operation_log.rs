@@ -114,7 +114,8 @@ fn step_lines(step: &StepView, title: &str) -> Vec<Line> {
 
 /// The title of a step, such as "enable wave 2".
 pub fn step_title(step: &StepView) -> String {
-    if step.wave > 0 {
+    let runs_in_waves = step.wave > 0;
+    if runs_in_waves {
         format!("{} wave {}", step.name, step.wave)
     } else {
         step.name.clone()

@@ -80,6 +80,7 @@ impl Budget {
 
     pub fn charge_copies(&mut self, values: usize) -> Result<(), FatalError> {
         if values > self.copies {
+            // Use up the budget, so that later, smaller copies fail too.
             self.copies = 0;
             let message = "anchors and shared configurations make more than a million copies of \
                 values, or 64 MB of text";

@@ -24,7 +24,7 @@ pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
         emit_comments: false,
         flow_nesting_limit: MAX_DEPTH,
         block_nesting_limit: MAX_DEPTH,
-        // decK and Kong read with libyaml, which does the same.
+        // These two make block scalars (`|`, `>`) read as in libyaml, which decK and Kong use.
         block_scalar_indent_at_least_one: true,
         block_scalar_eof_without_line_feed: true,
     };
@@ -78,7 +78,8 @@ pub(super) fn parse(
             } else {
                 hint
             };
-            problems.add(FILE_INVALID, at, "", message, hint);
+            let no_field_path = "";
+            problems.add(FILE_INVALID, at, no_field_path, message, hint);
             return None;
         }
     }

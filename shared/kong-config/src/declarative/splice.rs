@@ -63,6 +63,7 @@ impl Document<'_> {
         let mut text = String::with_capacity(self.text.len());
         let mut copied_until = 0;
         for Patch { range, text: new } in patches {
+            // If two patches overlap, this range is reversed, and `get` returns `None`.
             text += self.text.get(copied_until..range.start)?;
             // The file's last line may lack its line end.
             let adds_lines = range.start == self.text.len() && new.ends_with('\n');

@@ -51,6 +51,7 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
 fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
     let config = schema_field(schema, "config");
     // These schemas mention `consumer` only to forbid it.
+    // So a plugin takes a consumer if its schema lacks the field.
     let takes_consumer = schema_field(schema, "consumer").is_none();
     let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
     let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
@@ -134,6 +135,7 @@ fn without_duplicate_old_names(
     aliases: &[(String, Vec<String>)],
 ) -> Map<String, Value> {
     for (old_name, new_path) in aliases {
+        // In the test schemas, every new path has two parts.
         let new_value = record
             .get(&new_path[0])
             .and_then(|inner| inner.get(&new_path[1]));

@@ -68,7 +68,8 @@ impl CertificateStatus {
             return Err(fault);
         }
 
-        // The verifier checks the dates before the signature. Check again at the last valid moment.
+        // The verifier checks the dates before the signature, so a forged certificate may also
+        // fail as expired. Check again at the last valid moment.
         let last_moment =
             UnixTime::since_unix_epoch(std::time::Duration::from_millis(valid_until.0));
         verify_at(last_moment).map_err(|error| explain_rejection(&error, &subject))?;

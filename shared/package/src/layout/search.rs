@@ -173,6 +173,7 @@ pub(super) fn descendants<'t>(
     nodes: &'t BTreeMap<String, Node>,
     root: &str,
 ) -> impl Iterator<Item = Descendant<'t>> {
+    // `root/`, or empty for the whole tree. Paths with this prefix are adjacent in the map.
     let prefix = join(root, "");
     let from = nodes.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
     let length = prefix.len();

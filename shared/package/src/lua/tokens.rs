@@ -129,6 +129,7 @@ fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
 fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
     match *source.first()? {
         b'n' => Some((b'\n', 1)),
+        // A backslash before a CRLF line break stands for one newline.
         b'\r' if source.get(1) == Some(&b'\n') => Some((b'\n', 2)),
         b't' => Some((b'\t', 1)),
         b'r' => Some((b'\r', 1)),
@@ -139,6 +140,7 @@ fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
             for digit in &source[..len] {
                 code = code * 10 + u32::from(digit - b'0');
             }
+            // Lua rejects a value above 255, but this tokenizer never fails.
             Some((u8::try_from(code).unwrap_or(b'?'), len))
         }
         other => Some((other, 1)),

@@ -38,7 +38,7 @@ const TOP_LEVEL_FIELDS: &[(&str, Shape, Format)] = &[
         Fields(&[("platforms", Table), ("post_install", Text)]),
         V1_0,
     ),
-    ("deploy", Fields(&[("wrap_bin_scripts", Bool)]), (1, 1)),
+    ("deploy", Fields(&[("wrap_bin_scripts", Bool)]), V1_1),
     ("build_dependencies", Texts, V3_0),
     ("test_dependencies", Texts, V3_0),
     ("test", Open(&[("platforms", Table), ("type", Text)]), V3_0),
@@ -82,6 +82,7 @@ const BUILD: &[(&str, Shape)] = &[
 /// The major and minor number of `rockspec_format`.
 type Format = (u32, u32);
 const V1_0: Format = (1, 0);
+const V1_1: Format = (1, 1);
 const V3_0: Format = (3, 0);
 const NEWEST: Format = (3, 1);
 
@@ -144,6 +145,7 @@ fn find_shape(name: &str, format: Format) -> Option<Shape> {
 
 /// Checks that the rockspec reads and sets only fields of its format, with the right types.
 fn check_known_fields(globals: &RockspecGlobals, format: Format) -> Result<(), String> {
+    // These are the globals that the rockspec has read without setting them.
     for name in &globals.undefined {
         if find_shape(name, format).is_none() {
             return Err(format!(

@@ -68,6 +68,7 @@ impl ChangeSums {
         };
         let route = &mut self.routes[index];
         for span in spans {
+            // A span sums consecutive answers. One that contains the change counts as before it.
             if span.first <= self.changed_at {
                 route.before += span.counts;
             } else {
@@ -135,7 +136,8 @@ impl Rank {
     }
 }
 
-/// The shares whose rise may be harm. That of successes rises if denials vanish.
+/// The shares whose rise may be harm. That includes successes: they rise if a plugin stops
+/// rejecting requests.
 fn list_shares(counts: RouteCounts) -> impl Iterator<Item = Share> {
     let statuses = [counts.successes, counts.client_errors, counts.server_errors]
         .map(|hits| Share::new(hits.into(), counts.answers()));

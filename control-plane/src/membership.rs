@@ -41,6 +41,8 @@ pub struct MembershipView<'a> {
     pub wanted: &'a BTreeMap<u64, Member>,
     /// The members in Raft's configuration.
     pub actual: &'a BTreeMap<u64, MemberInfo>,
+    /// What each member reports about itself: applied index, missing artifacts and feature level. A
+    /// member that does not answer has no entry.
     pub holdings: &'a HoldingsByMember,
 }
 

@@ -60,6 +60,7 @@ pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
         instance_name: non_empty(&config.instance_name),
         config: match parse_json("config", &config.config)? {
             Value::Null => Map::new().into(),
+            // Lua has one value for an empty list and an empty object, so accept both spellings.
             Value::Array(list) if list.is_empty() => Map::new().into(),
             Value::Object(fields) => fields.into(),
             _ => return Err(invalid("config", &"not an object")),

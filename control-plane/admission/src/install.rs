@@ -103,6 +103,7 @@ pub(super) fn install_revision(
     operation.allow_downgrade = request.allow_downgrade;
     operation.force_config = request.force_config;
     operation.undo_to = undo_to;
+    // Members below feature level 5 do not know this field, so it stays unset until then.
     operation.policy.drops_values = request.drop_values && state.feature_level >= Level::FIVE;
     // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
@@ -112,6 +113,8 @@ pub(super) fn install_revision(
     )?;
 
     check_target_nodes(sources, &operation, request, &architectures)?;
+    // A *rehearsal* sends test requests through the release in a temporary Kong. With `rehearse`,
+    // the operation does only that.
     operation.rehearsal = rehearsal::decide(sources, &operation);
     if request.rehearse {
         rehearsal::reduce_to_rehearsal(sources, &mut operation, request.dry_run)?;

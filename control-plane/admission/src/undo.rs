@@ -58,6 +58,7 @@ fn find_revision<'a>(
             })?,
     };
     // Going back to an earlier removal would remove the plugin, but an undo only installs.
+    // The newest removal is different: undoing it installs the release that it removed.
     if found.is_removal() && found.number != newest.number {
         let message = format!("revision {} is a removal of {plugin}", found.number);
         return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
@@ -185,7 +186,8 @@ pub fn obstacle_to_undo(
         return Ok(Some(Obstacle::DryRun(running.id.clone())));
     }
 
-    // Only harm justifies an abort, and not that of another undo or of a downgrade.
+    // Abort only an operation during which clients are harmed. Never abort one that itself returns
+    // to an earlier release, such as another undo.
     let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
     if harmed_nodes.is_empty() || running.policy.purpose.goes_back() {
         return Ok(None);
@@ -266,7 +268,10 @@ fn add_attach_step(
         return Err(Fault::new(Code::PARTIAL_UNDO, message).hint("use --all-nodes"));
     }
     // This step is no wave and lists no nodes: one node does it for the whole group.
-    operation.steps.push(Step::new(StepKind::Attach, 0, []));
+    let no_wave = 0;
+    operation
+        .steps
+        .push(Step::new(StepKind::Attach, no_wave, []));
     Ok(())
 }
 

@@ -64,7 +64,8 @@ pub(super) fn receive(rpc: RaftRpc, envelopes: Streaming<pb::Envelope>) -> Respo
     };
     let requests = stream::unfold(incoming, |mut incoming| async {
         match incoming.next().await {
-            Ok(request) => Some((request?, incoming)),
+            Ok(Some(request)) => Some((request, incoming)),
+            Ok(None) => None,
             Err(status) => {
                 incoming.rejection.get_or_init(|| status);
                 None
@@ -114,6 +115,7 @@ impl Drop for IncomingRequests {
     /// Lets [`crate::failover`] check the leader. When a connection breaks, Raft may drop the
     /// requests without reading to their end, so `next` cannot do this.
     fn drop(&mut self) {
+        // If this member ended the stream itself, that is no sign of a failed leader.
         if self.rejection.get().is_none() {
             self.rpc.stream_ended.notify_one();
         }

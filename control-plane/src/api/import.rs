@@ -77,11 +77,12 @@ fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
 
 /// The hints of packing name flags of the command line, which a client of the API does not have.
 fn with_api_hint(error: Fault) -> Fault {
+    let names_flag = error.hint.contains(" --");
     let hint = match error.code {
         Code::NAME_UNKNOWN | Code::MULTIPLE_PLUGINS => {
             "name the plugin in the field `plugin`".into()
         }
-        _ if error.hint.contains(" --") => {
+        _ if names_flag => {
             format!(
                 "{}; the flags are those of `kctl plugin pack`, whose rock you can import",
                 error.hint

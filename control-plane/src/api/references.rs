@@ -63,7 +63,7 @@ impl ReferenceQueries {
 
     pub(super) fn deliver_answer(&mut self, references: pb::References) {
         if let Some(answer) = self.open.remove(&references.id) {
-            let _gone = answer.send(references);
+            let _caller_may_be_gone = answer.send(references);
         }
     }
 }
@@ -96,6 +96,7 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
         .state
         .nodes_of(group)
         .all(|(_, node)| node.facts.datastore.is_empty());
+    // With no node to ask, `All` would succeed with no references, whereas `Any` gives an error.
     if is_dbless && !nodes.is_empty() {
         NodesToAsk::All(
             nodes

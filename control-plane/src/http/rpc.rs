@@ -112,7 +112,8 @@ impl Credentials {
     }
 }
 
-/// Returns the limit for the caller's body, and the permit that counts its request.
+/// Authorizes the caller. Returns the limit for its body, and a permit that counts the request as
+/// running until it is dropped.
 async fn admit(
     state: &HttpState,
     method: &Method,
@@ -178,7 +179,10 @@ impl From<Status> for Rejection {
         match status.code() {
             // tonic's answer to a message above the limit of the service.
             tonic::Code::OutOfRange => request::too_large(status.message()),
-            code => Self(http_status(code), Fault::from_status(&status).0),
+            code => {
+                let (fault, _leader_url) = Fault::from_status(&status);
+                Self(http_status(code), fault)
+            }
         }
     }
 }

@@ -26,7 +26,8 @@ fn hold_view(hold: &Hold) -> v1::HoldView {
     }
 }
 
-/// The state shown for a node whose agent is rejected.
+/// The state shown for a node whose agent is rejected. `RolledBack` means that the agent's state
+/// directory was restored from an old copy.
 pub(super) fn rejected_state(why: RejectReason) -> NodeState {
     if why == RejectReason::RolledBack {
         NodeState::Quarantined
@@ -156,7 +157,8 @@ pub(super) fn leftover_conditions(
         if !nodes.contains_key(id) {
             continue;
         }
-        // Files that only wait for old workers are no problem of their own.
+        // Kong has unloaded the plugin, and its files stay only until the workers from before the
+        // reload have ended. That needs no warning.
         let status = fleet
             .status(id)
             .and_then(|status| status.plugins.get(plugin));
@@ -217,6 +219,7 @@ impl ViewSources<'_> {
             windows: group.windows.iter().map(ToString::to_string).collect(),
             open: group.hold.is_none() && window::is_open(&group.windows, self.now),
             opens_at: window::opens_at(&group.windows, self.now).map(Timestamp::to_proto),
+            // In the API, 0 means that no number is set.
             expected_nodes: group.expected_nodes.unwrap_or_default(),
             shares_database: group.shares_database,
             configs: group.configs.newest().map_or(0, |revision| revision.count),

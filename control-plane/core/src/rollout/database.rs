@@ -53,6 +53,7 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     let deadline_ms = round.operation.policy.node_deadline_ms;
     let mut outages = Vec::new();
     let mut overdue_nodes = BTreeMap::new();
+    // A *verified* node has shown that its Kong loaded the release.
     for (node, entry) in step.verified_nodes() {
         let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
@@ -103,6 +104,7 @@ pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
         .map(NodeId::as_str)
         .collect();
     if nodes.len() > 1 {
+        // A wait names at most one node, so several go into its message.
         earliest.node = None;
         earliest.message = format!(
             "{}: {}",

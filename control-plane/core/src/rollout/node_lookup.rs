@@ -2,8 +2,6 @@
 //!
 //! State, step and reports are ordered by node id, so one walk along all three joins them. With
 //! thousands of nodes that costs a fraction of a lookup for each.
-//!
-//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::cmp::Ordering;
 use std::collections::btree_map;
@@ -35,7 +33,8 @@ impl<'a> JoinedNode<'a> {
         self.record.is_some_and(|record| record.ephemeral.is_some())
     }
 
-    /// The node's status of `plugin`, if it answers `grant`.
+    /// The node's status of `plugin`, unless it is out of date. It must come from the agent's
+    /// registered start, and be about `grant`, the leader's permission for this change.
     pub fn answer(&self, plugin: &PluginName, grant: Grant) -> Option<&'a PluginStatus> {
         current_report(self.record, self.report)?
             .status

@@ -66,11 +66,11 @@ fn collect_unserved(
 ) -> Result<BTreeMap<String, Failure>, WaitingOn> {
     let operation = round.operation;
     let mut unserved = BTreeMap::new();
-    if !group
+    let is_finishing = group
         .configs
         .finishing
-        .contains_key(operation.plugin.as_str())
-    {
+        .contains_key(operation.plugin.as_str());
+    if !is_finishing {
         return Ok(unserved);
     }
 
@@ -139,6 +139,8 @@ fn find_lagging_data_plane(round: &PlanningRound<'_>, report: &ConfigReport) -> 
         operation,
         ..
     } = *round;
+    // `late` lists the data planes that lack the last write. Each counts until it stops serving.
+    // `find_lagging` returns only the first that counts, so ask about one at a time.
     for late in &report.late {
         if let Some(plane) =
             data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
@@ -159,7 +161,8 @@ fn find_unpropagated_write(
     node: &NodeId,
     report: &ConfigReport,
 ) -> Option<Failure> {
-    // A write outside of a new revision is reported as `healed`.
+    // `healed` is the last write that made Kong match the stored configurations again, although
+    // these had not changed.
     let node_time = report.healed.as_ref()?.at;
     // The time of that write is on the node's clock.
     let written_at = NodeTraffic::of(round.fleet, node)

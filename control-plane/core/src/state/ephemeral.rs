@@ -75,6 +75,7 @@ pub(super) fn change(
         }
     }
 
+    // A new generation marks that the desired state (*spec*) of some node may have changed.
     state.generation = at.index;
     Ok(vec![event])
 }
@@ -163,7 +164,7 @@ fn arrive(
 
     // For running operations, an earlier node of this name has now departed.
     churn::record_departure(state, at, node, Departure::Replaced);
-    // The nonce identifies an installation of the agent.
+    // Erase the old record in any case, but remember it if it is of the same installation.
     let former =
         maintenance::erase_record(state, node).filter(|former| former.nonce == start.nonce);
 

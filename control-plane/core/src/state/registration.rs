@@ -236,14 +236,16 @@ pub(super) fn approve(
     node: NodeId,
     epoch: u64,
 ) -> Result<Vec<Event>, Rejection> {
-    if epoch == state.epoch || epoch == 0 {
+    let has_never_joined_a_cluster = epoch == 0;
+    if epoch == state.epoch || has_never_joined_a_cluster {
         return Err(Rejection::new(
             Code::NOTHING_TO_APPROVE,
             format!("node {node} does not belong to a cluster of another epoch"),
         )
         .hint("kctl node list"));
     }
-    if state.approved.insert(node.clone(), epoch) != Some(epoch) {
+    let previously_approved = state.approved.insert(node.clone(), epoch);
+    if previously_approved != Some(epoch) {
         state.generation = at.index;
     }
     Ok(vec![Event::NodeApproved { node }])

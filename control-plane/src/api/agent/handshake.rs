@@ -173,8 +173,7 @@ impl AgentStream {
     ) -> Result<Option<Command>, Fault> {
         let reject_reason = self.api.reject_reason(node, hello);
         match self.classify_arrival(node, group, hello, status, reject_reason)? {
-            // A permanent node, or an ephemeral one that is treated like one: the check below
-            // decides.
+            // `reject_reason` decides below. `Rejected` only repeats that reason.
             None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
             Some(Arrival::New(command)) => return Ok(Some(*command)),
             // A former agent of this name may still write to Kong's database. The new one retries.

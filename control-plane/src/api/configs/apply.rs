@@ -87,8 +87,9 @@ impl Api {
                 .view(|sources| kctl_admission::configs::ensure_writable(sources, &update.group))?;
         }
 
+        let no_listing = None;
         let compared = self
-            .compare_with_kong(update.group.clone(), update.request.clone(), None)
+            .compare_with_kong(update.group.clone(), update.request.clone(), no_listing)
             .await?;
         if update.base.is_some_and(|base| base != compared.base) {
             return Err(Fault::new(
@@ -198,7 +199,8 @@ impl Api {
     }
 }
 
-/// Builds the watch of a revision, as far as members of this feature level can store it.
+/// Builds the *watch* of a revision: the check for harm to clients after the change. Members can
+/// store a watch from feature level 4, and the routes that it covers from level 5.
 fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<RevisionWatch> {
     let mut watch = RevisionWatch {
         check,

@@ -160,7 +160,9 @@ async fn render_preview<A: Action>(request: &PageRequest) -> Result<Content, Fau
         return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
     }
     let preview = A::from_request(request)?.preview(request).await?;
-    Ok(preview.content(request, "", None))
+    let typed_reason = "";
+    let objection = None;
+    Ok(preview.content(request, typed_reason, objection))
 }
 
 pub(super) async fn confirm<A: Action>(

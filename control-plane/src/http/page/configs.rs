@@ -118,6 +118,7 @@ impl ConfigsSource {
             // If the list failed, the page shows its fault in place of the rows.
             rows: list.as_ref().map(|_| rows).map_err(Clone::clone),
             more: plugin_configs.len().saturating_sub(MAX_ROWS),
+            // `history` is a `Result`: if that call failed, the page shows no drift.
             drift: history
                 .iter()
                 .flat_map(|history| &history.drift)

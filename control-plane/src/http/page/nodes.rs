@@ -152,6 +152,7 @@ fn rank_by_state(node: &NodeView) -> Rank {
         .plugins
         .iter()
         .map(|plugin| StateBadge::new(&plugin.state).tone)
+        // A plugin that is absent or pending must not make a healthy node more urgent.
         .filter(|tone| *tone != Tone::Idle);
     Rank {
         urgency: plugin_tones.map(urgency).fold(node_urgency, u8::min),

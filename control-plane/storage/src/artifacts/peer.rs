@@ -112,6 +112,7 @@ pub(super) async fn holdings(
         .map_err(|status| Fault::from_status(&status).0)
 }
 
+/// Asks the leader at `url` which of `digests` no release, upload or backup needs.
 pub(super) async fn find_unneeded(
     url: &str,
     dialer: &Dialer,
@@ -122,6 +123,8 @@ pub(super) async fn find_unneeded(
     parse_digests(answer.get_ref())
 }
 
+/// Has the member at `url` delete its unneeded artifacts, once it has applied the log up to
+/// `index`. Returns those of `digests` that it still has.
 pub(super) async fn sweep(
     url: &str,
     dialer: &Dialer,
@@ -193,6 +196,7 @@ impl Artifacts {
             data_dir: disk.directory,
             free_bytes: disk.free_bytes,
             total_bytes: disk.total_bytes,
+            // This field is about the member that asks, so `PeerService::holdings` sets it.
             removed: false,
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),

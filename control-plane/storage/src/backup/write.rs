@@ -125,6 +125,7 @@ pub fn stream(
     snapshot: StateAtIndex,
     artifacts: Artifacts,
 ) -> impl Stream<Item = Result<Bytes, Fault>> {
+    // The reservation keeps members from deleting these artifacts until the stream is dropped.
     let reserved = artifacts.reserve(snapshot.state.artifacts());
     async_stream::try_stream! {
         let (mut writer, first) = Writer::begin(&snapshot, Timestamp::now())?;

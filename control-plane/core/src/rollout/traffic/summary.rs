@@ -48,7 +48,7 @@ pub fn latest(operation: &Operation) -> &str {
         .unwrap_or_default()
 }
 
-/// The sentence of a step that has passed its barrier, if it has one.
+/// The sentence of a finished step, if it has one. Below level 5, only its summary has it.
 pub fn of_step(step: &Step) -> Option<&str> {
     step.checked
         .as_deref()
@@ -111,6 +111,7 @@ pub(super) fn describe_group_change(
     let requests = describe_all_requests(total.requests, &clauses);
     clauses.push(match total.lua_errors {
         0 if total.requests == 0 => "no traffic seen".to_owned(),
+        // Without a readable error log, a count of 0 does not show that there were no errors.
         0 if unreadable_logs.len() == nodes.len() => requests,
         0 => format!("{requests}, {NO_LUA_ERRORS}"),
         errors => format!("{requests}, {}", count(errors, "uncaught error")),

@@ -71,6 +71,7 @@ pub fn check_agent(
     group: &GroupName,
     nonce: &str,
 ) -> Result<(), Fault> {
+    // Only a node's certificate is bound to an installation and a group.
     let Subject::Node(node) = &holder.subject else {
         return Ok(());
     };
@@ -83,7 +84,8 @@ pub fn check_agent(
     let has_joined_with_token =
         admission.is_some_and(|last| last.installation == holder.installation);
 
-    // An ephemeral node has no admission: its token was checked against the group in its nonce.
+    // An ephemeral node, such as a container, has no admission. Only its nonce names a group, and
+    // its token was checked against that group.
     if !has_joined_with_token && let Some(nonce_group) = nonce::group(nonce) {
         return if nonce_group == group.as_str() {
             Ok(())

@@ -28,7 +28,8 @@ use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
-/// A rise is drastic if it takes this part of all answers, or leaves this part of the other ones.
+/// A rise is drastic if the share grows by this much, as from 5% to 30%. It is also drastic if the
+/// share of the other answers shrinks by this factor, as from 20% to 5%.
 pub const DRASTIC: f64 = 0.25;
 /// A rise is suspected if it is at most this likely by chance, over all routes together.
 const SUSPECT_CHANCE: f64 = 0.1;
@@ -43,7 +44,8 @@ const STALE_MS: u64 = 15_000;
 /// Caches may be cold for this long after a change.
 const COLD_CACHE_MS: u64 = 3_000;
 
-/// Tests the subject for each symptom. It is one of `comparisons` that are tested.
+/// Tests `subject` (a route, a sum of routes or the whole node) for each symptom. `comparisons` is
+/// the number of such tests, each of which could find a rise by chance.
 pub(super) fn find_rises(
     change: RouteChange<'_>,
     subject: Subject,
@@ -90,7 +92,8 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     if subject != Subject::Node {
         symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
     }
-    // In a sum, a fix for one route would look like denials that vanish.
+    // *Admissions* are requests that pass although they used to be denied. Test only single routes:
+    // in a sum, a fix for one route would look like denials that vanish.
     if matches!(subject, Subject::Route(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
     }
@@ -164,7 +167,8 @@ impl<'a> Evidence<'a> {
         let mut peers_before = RouteCounts::default();
         let mut peers_since = RouteCounts::default();
         for peer in change.peers {
-            let past = past::collect(*peer, subject, change.at, &[]);
+            let no_excluded_periods = &[];
+            let past = past::collect(*peer, subject, change.at, no_excluded_periods);
             peers_before += Stretch::sum(past::cut_at_last_turn(&past, symptom)).counts;
 
             // A peer's span may reach across the change. Without the symptom, it could be from
@@ -235,7 +239,8 @@ impl<'a> Evidence<'a> {
         stands_out && self.is_lasting(spans) && self.outlasts_warm_up()
     }
 
-    /// A stray answer or a single burst is not worth a long wait.
+    /// Chooses how long a suspicion extends the watch; `OfRoute` is the longer wait. A stray answer
+    /// or a single burst is not worth it.
     fn choose_patience(&self) -> Patience {
         let until = self.change.node.report.timeline.until;
         let mut recent_spans = self

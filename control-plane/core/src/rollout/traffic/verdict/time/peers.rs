@@ -67,6 +67,8 @@ fn measure_peer_rise(
     node_baseline: &Baseline,
 ) -> Option<LatencyRise> {
     let peer_baseline = measure_baseline(peer, at);
+    // Latency is estimated from the requests in flight, so connections that stay open, such as
+    // websockets, must not count. The lowest reading estimates their number.
     let long_lived_connections = match node_baseline.long_lived_connections {
         LongLivedConnections::Estimated(_) => {
             find_lowest_reading(peer.up_to(at), at.minus_ms(peer_baseline.ms))
@@ -89,6 +91,7 @@ fn measure_peer_rise(
         .filter(|counts| counts.requests >= MIN_BASELINE_REQUESTS)
         .map(|counts| latency_ms(counts, long_lived_connections))
         .reduce(f64::min)
+        // Without an earlier latency, all of the present one counts as a rise.
         .unwrap_or_default();
     Some(LatencyRise { earlier_ms, now_ms })
 }

@@ -79,11 +79,11 @@ impl Context {
         let pins = pin.into_iter().collect();
         // With one https:// endpoint, always use TLS. A leader may still be named with http:// if
         // its cluster was encrypted after it was created.
-        let always = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
+        let always_use_tls = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
         Keys::new(Material {
             trusted,
             pins,
-            always,
+            always: always_use_tls,
             ..Material::default()
         })
     }
@@ -103,6 +103,7 @@ fn config_path() -> Option<PathBuf> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
+    // Without a home directory, the empty path reads like a missing file.
     let path = config_path().unwrap_or_default();
     let text = read_text(&path);
     let has_rocks = text.as_ref().is_ok_and(|text| text.contains("rocks"));

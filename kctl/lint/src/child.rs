@@ -75,19 +75,20 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let stdout = child.stdout.take();
 
     // Write and read at the same time, so that a full pipe cannot block both processes.
+    // Errors of the pipes need no handling: the output then lacks its final `Done`.
     let writer = thread::spawn(move || stdin.map(|mut pipe| pipe.write_all(&input)));
     let (end_sender, end_of_output) = mpsc::channel();
     let reader = thread::spawn(move || {
         let mut text = Vec::new();
-        let _cut = stdout.map(|pipe| pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
-        let _gone = end_sender.send(());
+        let _read_result = stdout.map(|pipe| pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
+        let _send_result = end_sender.send(());
         text
     });
 
     let is_late = end_of_output.recv_timeout(DEADLINE).is_err();
     let death = reap(&mut child, is_late);
     let text = reader.join().unwrap_or_default();
-    let _closed = writer.join();
+    let _write_result = writer.join();
 
     let text = String::from_utf8_lossy(&text);
     let mut lines: Vec<ChildMessage> = text
@@ -107,7 +108,7 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
 fn reap(child: &mut Child, is_late: bool) -> Death {
     use std::os::unix::process::ExitStatusExt as _;
     if is_late {
-        let _gone = child.kill();
+        let _may_have_exited = child.kill();
     }
     match child.wait() {
         _ if is_late => Death::OutOfTime,

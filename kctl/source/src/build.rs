@@ -47,12 +47,12 @@ pub fn build_and_pack(
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<LoadedPackage, Fault> {
-    let (sources, version) = build_and_read(reference, options, lua)?;
+    let (sources, rock_version) = build_and_read(reference, options, lua)?;
     let mut loaded = sources.pack(options)?;
     // `0.0.0-…` is the version that kctl generates for a plugin without one. The rock's is better.
     if loaded.package.version.starts_with("0.0.0-")
         && options.version.is_none()
-        && let Some((version, _)) = version.rsplit_once('-')
+        && let Some((version, _revision)) = rock_version.rsplit_once('-')
     {
         version.clone_into(&mut loaded.package.version);
     }
@@ -77,6 +77,7 @@ pub fn build_and_read(
     // LuaRocks runs in the copy, so it needs the rockspec's path from there.
     let rockspec = match rockspec.strip_prefix(&sources) {
         Ok(inside) => inside.to_path_buf(),
+        // The rockspec lies outside the sources, so it is copied beside them.
         Err(_) => {
             let name = rockspec.file_name().unwrap_or_default();
             fs::copy(&rockspec, scratch.path().join(name)).map_err(build_error)?;

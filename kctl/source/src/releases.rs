@@ -14,10 +14,12 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 #[derive(Debug)]
 pub(super) struct ClusterReleases {
-    /// The cluster's releases with the versions that the command installs.
+    /// Stored releases with the same plugin and version as one that the command installs. Their
+    /// modules must be chosen again, so that a repeated install gives the same release.
     same_version: Vec<OtherRelease>,
     /// The releases of the installed plugins that the command does not replace.
     unchanged: Vec<OtherRelease>,
+    /// For the hint about `conflicting_plugins`. Empty without `unchanged`, when there is no hint.
     group: String,
     /// The plugins of `unchanged` that have ruled out a version of a rock.
     conflicting_plugins: BTreeSet<String>,

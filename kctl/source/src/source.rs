@@ -28,7 +28,8 @@ pub struct Source {
     /// The command named it by a URL or as a rock.
     pub is_download: bool,
     pub options: Options,
-    /// For a plugin from a downloaded rock: the version and the origin that its release gets.
+    /// Set if the source is a rock that was downloaded as a plugin; `None` for a library and for a
+    /// local source. It has the version and the origin that the release gets.
     pub(crate) published: Option<PublishedRock>,
     /// The plugins to pack from it. An empty list means `options.choice`.
     pub(crate) choices: Vec<PluginChoice>,
@@ -55,7 +56,7 @@ struct ReadKey {
     allow_native: bool,
     will_rename: bool,
     ignore_rockspec: bool,
-    is_published: bool,
+    is_plugin_rock: bool,
 }
 
 impl Source {
@@ -95,6 +96,8 @@ impl Source {
     pub fn load_options(&self) -> Result<LoadOptions, Fault> {
         let Options { choice, load, .. } = &self.options;
         let will_rename = choice.instance.is_some();
+        // A plugin that gets a new name (`--as`) may have the name of one of Kong's bundled
+        // plugins.
         let parse = if will_rename {
             PluginName::parse_original
         } else {
@@ -135,10 +138,11 @@ impl Source {
                 Fault::new(Code::DECLARATION_INVALID, message).hint("leave --server-args out")
             );
         }
-        // A rock that kctl has written must give the same release again.
-        let is_finished =
+        // Each C module needs a small Lua module that loads it. Add none to a rock that kctl may
+        // have packed, because that rock must give the same release again.
+        let is_packed_rock =
             self.dependencies.is_empty() && self.path.to_string_lossy().ends_with(".all.rock");
-        if !is_finished {
+        if !is_packed_rock {
             loaded.package = native::add_loaders(loaded.package)?;
         }
         loaded.package = loaded.package.with_nginx(&self.options.nginx)?;
@@ -189,15 +193,16 @@ impl Source {
             ignore_rockspec,
             ..
         } = options.clone();
-        let is_published = self.published.is_some();
-        let read = if is_published { read_published } else { read };
+        // A downloaded rock often has rockspecs of other versions, which `read_published` ignores.
+        let is_plugin_rock = self.is_marked_as_plugin();
+        let read = if is_plugin_rock { read_published } else { read };
 
         let key = ReadKey {
             name,
             allow_native,
             will_rename,
             ignore_rockspec,
-            is_published,
+            is_plugin_rock,
         };
         let mut cache = self.lua_cache.borrow_mut();
         cache
@@ -216,7 +221,8 @@ impl Source {
             Code::ARCHIVE_TOO_LARGE,
             Code::TOO_MANY_ENTRIES,
         ];
-        self.published.is_none() && no_lua_codes.contains(&error.code)
+        let is_plugin_rock = self.is_marked_as_plugin();
+        !is_plugin_rock && no_lua_codes.contains(&error.code)
     }
 
     /// The plugins in Go of a source that has none in Lua.
@@ -229,10 +235,12 @@ impl Source {
 
     /// Loads the source as a plugin in Go, after reading it as Lua has failed with `error`.
     fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
+        // For Kong 2.0, a plugin in Go was a shared object, which looks like a native Lua library.
+        // It gets a more specific error.
         if error.code == Code::NATIVE_NOT_ALLOWED
-            && let Some(old_form) = go::find_old_form(&self.path)
+            && let Some(old_form_error) = go::find_old_form(&self.path)
         {
-            return Err(old_form);
+            return Err(old_form_error);
         }
         if !self.may_be_go(error) {
             return Ok(None);

@@ -49,6 +49,7 @@ pub async fn run(
     ctx: impl Fn() -> Outcome<CommandContext>,
     command: PluginCommand,
 ) -> Outcome {
+    // Reject the name of a plugin that comes with Kong, with a hint at `kctl config`.
     bundled::refer_to_config(&command)?;
     match command {
         PluginCommand::New(args) => new::run(printer, &args),
@@ -94,6 +95,7 @@ pub async fn run(
         PluginCommand::Versions(args) => versions::run(printer, &args).await,
         PluginCommand::Bundle(args) => bundle::run(printer, args).await,
         PluginCommand::Push(args) => push::run(printer, &args),
+        // An install may also apply configurations, with `--config`.
         PluginCommand::Install(args) => {
             let request = args.source.request()?;
             apply::install_and_apply(&ctx()?, *args, request).await

@@ -18,6 +18,12 @@ use super::lines::{describe_result, take_traffic_table};
 use super::{WaitThrottle, describe_wait, is_done, is_ordinary};
 use crate::output::{group_by_key, is_many, merge_facts};
 
+/// [`WaitThrottle`] prints an ordinary wait once for all nodes, and so needs no node's name.
+const ANY_NODE: &str = "";
+/// [`WaitThrottle`] prints an obstacle once for each node. This takes the place of a node's name,
+/// so that the line about all unnamed plugins appears once too.
+const OTHER_PLUGINS: &str = "other plugins";
+
 pub(super) struct BatchLines {
     operation_count: usize,
     by_plugin: BTreeMap<String, Followed>,
@@ -80,6 +86,7 @@ impl BatchLines {
     }
 
     fn take_ended_steps(&mut self) -> Vec<String> {
+        // Until every operation has reported, no step is known to have ended for all.
         if self.by_plugin.len() < self.operation_count {
             return Vec::new();
         }
@@ -123,8 +130,8 @@ impl BatchLines {
             let code = Code::parse(reason);
             let line = format!("{plugin}  {}", describe_wait(waits[0], waits.len() - 1));
             if is_ordinary(&code) {
-                // The operation that is behind has the real reason.
-                if code != Code::BATCH_BEHIND && self.waits.should_print(&stage, &code, "") {
+                // `BATCH_BEHIND` only waits for another operation, which prints the real reason.
+                if code != Code::BATCH_BEHIND && self.waits.should_print(&stage, &code, ANY_NODE) {
                     lines.push(line);
                 }
                 continue;
@@ -144,7 +151,7 @@ impl BatchLines {
                 if let Some((first, others)) = unprinted.split_first() {
                     lines.push(format!("{plugin}  {}", describe_wait(first, others.len())));
                 }
-            } else if self.waits.should_print(&stage, &code, "other plugins") {
+            } else if self.waits.should_print(&stage, &code, OTHER_PLUGINS) {
                 lines.push(format!(
                     "more plugins wait on {reason}: kctl status -o wide"
                 ));

@@ -21,6 +21,8 @@ impl Line {
             .skip(1)
             .map(|arg| arg.to_string_lossy().into_owned());
         while let Some(arg) = args.next() {
+            // Read `kctl help plugin` as `kctl plugin --help`. After a command without subcommands,
+            // `help` is an operand.
             if arg == "help" && line.find_command(root).has_subcommands() {
                 line.rest.push("--help".to_owned());
             } else if arg.starts_with('-') {
@@ -50,7 +52,7 @@ impl Line {
         command
     }
 
-    /// For a line that asks for help in some way.
+    /// Call this only for a line that asks for help. Without `--help`, it has asked with `-h`.
     pub fn asks_for_short_help(&self) -> bool {
         !self.rest.iter().any(|arg| arg == "--help")
     }

@@ -25,6 +25,7 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
 
     let (lua, budget) = vm::new(StdLib::STRING).map_err(internal)?;
+    // With a leading `=`, Lua shows the name unchanged in its messages.
     let chunk = vm::compile(&lua, source, &format!("={name}")).map_err(invalid)?;
     let undefined = lua.create_table().map_err(internal)?;
     let globals = create_environment(&lua, &undefined).map_err(internal)?;
@@ -78,6 +79,7 @@ fn create_environment(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
     })?;
     let meta = lua.create_table()?;
     meta.raw_set("__index", record_name)?;
+    // This field keeps Lua code from reading or replacing the metatable.
     meta.raw_set("__metatable", false)?;
     let globals = lua.create_table()?;
     globals.set_metatable(Some(meta))?;

@@ -14,6 +14,9 @@ use crate::fail::Outcome;
 use crate::output::{Table, build_table, format_time};
 use crate::setup::join_command;
 
+/// `uses` limits how many machines may join with a token. Other tokens have this value.
+const NOT_FOR_JOINING: u32 = 0;
+
 pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
     match command {
         TokenCommand::Create(args) => {
@@ -21,7 +24,7 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 role: args.role,
                 group: args.group,
                 ttl_ms: millis(args.creation.ttl),
-                uses: 0,
+                uses: NOT_FOR_JOINING,
                 name: args.name,
                 reason: args.creation.reason.text,
             };
@@ -66,7 +69,7 @@ pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewT
 fn table(tokens: &[TokenView]) -> Table {
     let row = |token: &TokenView| {
         let used = match token.uses {
-            0 => "-".into(),
+            NOT_FOR_JOINING => "-".into(),
             kctl_shared::certificate::UNLIMITED_USES => token.used.to_string(),
             uses => format!("{} of {uses}", token.used),
         };

@@ -74,7 +74,9 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
         .changes
         .iter()
         .filter(|change| !saved.deferred.contains(&change.plugin));
-    if plan.report.problems.is_empty() && !covers(&saved.changes, &[], due) {
+    let installed_since_review = &[];
+    // A plan with problems goes on to `execute`, which prints them and fails.
+    if plan.report.problems.is_empty() && !covers(&saved.changes, installed_since_review, due) {
         return Err(outdated("Kong or its configurations").into());
     }
     execute(ctx, files, changes, plan, args).await
@@ -93,7 +95,8 @@ async fn apply_only_configs(
         no_traffic_check: watch.no_traffic_check,
         ..RolloutPolicy::default()
     };
-    if changes.options.request.policy != Some(plain_policy) {
+    let has_rollout_options = changes.options.request.policy != Some(plain_policy);
+    if has_rollout_options {
         let warning = "no release changes, so the options of the rollout have no effect";
         show_warnings(args.flow.progress, [&warning.to_owned()]);
     }
@@ -112,6 +115,7 @@ async fn apply_only_configs(
     Ok(())
 }
 
+/// With a `fingerprint`, the write fails if Kong has changed since that comparison.
 async fn write_configs(
     ctx: &CommandContext,
     files: &Files,
@@ -184,7 +188,9 @@ async fn execute(
     if let Some(first_values) = &plan.first_values {
         write_configs(ctx, first_values, &changes.options.flow, args, None).await?;
     }
+    // From here on, reports word the configurations as one step of a larger command.
     files.is_one_step = true;
+    // The lock file records the chosen rocks. The first batch of installs saves it.
     let mut lock = changes.lock.take();
     for plugins in changes.installs.chunks(MAX_BATCH) {
         install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
@@ -198,7 +204,8 @@ async fn execute(
     if !has_only_plugins(&files) {
         write_planned_configs(ctx, files, &changes.removals, &plan, args).await?;
     } else if changes.is_empty() || !ctx.printer.is_table() {
-        // For people, the results of the other steps are enough.
+        // Scripts always get a report on the configurations. People get an empty one only if no
+        // other step prints a result.
         print_no_changes(ctx, &files)?;
     }
     remove_plugins(ctx, &changes, args).await
@@ -235,7 +242,7 @@ async fn write_planned_configs(
 
 /// Finds what would otherwise stop the command only after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
-    choose_request_id(&flow.request_id)?;
+    let _valid_id = choose_request_id(&flow.request_id)?;
     let writes_configs = !plan.report.changes.is_empty() || plan.report.after_installs > 0;
     if plan.is_read_only && writes_configs {
         let group = &changes.options.request.group;

@@ -168,8 +168,9 @@ pub fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
 }
 
 pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
-    let request = args.effective.then(|| parse_scope(&args.scope));
-    if request == Some(ConfigScope::default()) {
+    let request_scope = args.effective.then(|| parse_scope(&args.scope));
+    let is_scope_missing = request_scope == Some(ConfigScope::default());
+    if is_scope_missing {
         let hint = "kctl config get --effective --route NAME";
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
@@ -179,7 +180,7 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     }
 
     let secrets = Secrets::from_flag(args.with_secrets);
-    let mut views = fetch_configs(ctx, &args.group.group, secrets, request).await?;
+    let mut views = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
     views.retain(|view| {
         let config = view.config.clone().unwrap_or_default();
         let is_in_scope = if args.effective {
@@ -247,7 +248,8 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
     views.retain(|view| view.managed || args.all);
     if args.with_plugins {
-        // A file with the configurations of a removed plugin could not be applied.
+        // A configuration is suspended if its plugin is not installed. A file with it could not be
+        // applied.
         views.retain(|view| view.state != ConfigState::Suspended);
     }
     let mut text = to_deck_file(&views);
@@ -266,5 +268,6 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     }
     let file: Value =
         serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    ctx.printer.print_value(&file, "config", String::new)
+    let unused_text = String::new;
+    ctx.printer.print_value(&file, "config", unused_text)
 }

@@ -282,6 +282,7 @@ impl Node {
             .chain(&self.token.token.members)
             .chain(&certificates.members);
         let members = urls
+            // Only a TLS connection can present the certificate.
             .map(|url| url.replacen("http://", "https://", 1))
             .collect();
 
@@ -344,6 +345,7 @@ impl Role for Node {
             best_effort: false,
             fallback: None,
             registers: true,
+            // This command does not start Kong, so the gate tests that the plugins load.
             next_step: NextStep::Exits,
         };
         match boot_gate::prepare_node(&self.config, &options).await {
@@ -386,6 +388,7 @@ impl Role for Node {
                     return Err(fault
                         .hint("stop the agent, then run a new line from: kctl node token create"));
                 }
+                // Older members do not let a node's certificate read the node's view.
                 Err(fault) if fault.code == Code::NOT_ALLOWED => {
                     return Err(fault.hint(
                         "the members run an older kctl; check the node with: kctl node list",

@@ -127,12 +127,14 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         lock,
     } in resolved
     {
-        // With a Kong, this is probably the image's build, which has the image's variables.
+        // A plugin in Go may take its priority from an environment variable. If this machine has a
+        // Kong, the command probably runs in the image's build, and so sees the right value.
         if kong.is_some() {
             loaded.package = servers::keep_priority(loaded.package)?;
         }
         install::print_contents("packed", &loaded.package);
-        let signature = sign::find_signature(None, &source, &loaded.package)?;
+        let given_signature_file = None;
+        let signature = sign::find_signature(given_signature_file, &source, &loaded.package)?;
         let mut signatures = BTreeSet::new();
         if !signature.is_empty() {
             signatures.insert(signature);
@@ -213,7 +215,8 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     let group = group_name(&args.group);
     let plugins = group_plugins(ctx, group).await?;
     let nodes = group_nodes(ctx, group).await?;
-    if plugins.is_empty() && nodes.is_empty() && !args.group.is_empty() {
+    let is_group_named = !args.group.is_empty();
+    if plugins.is_empty() && nodes.is_empty() && is_group_named {
         let message = format!("there is no group {group} with nodes or plugins");
         return Err(Fault::new(Code::GROUP_NOT_FOUND, message)
             .hint("kctl group list")
@@ -233,11 +236,13 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     };
     let has_provided = false;
     check::check_releases(&releases, &args.linter, &kongs, &target.image, has_provided)?;
-    test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), None).await
+    let lock = None;
+    test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), lock).await
 }
 
 async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {
-    release::ensure_settled(plugin, None)?;
+    let any_version = None;
+    release::ensure_settled(plugin, any_version)?;
     let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
     install::print_contents("pulled", &package);
     if !plugin.target_nodes.is_empty() {
@@ -287,6 +292,8 @@ async fn test_and_write(
     let settings = tree.settings(&target.lua_dir, &target.image)?;
     ensure_no_needed_plugin_is_dropped(target, &tree)?;
     announce_changes(target, &tree, releases, &settings);
+    // Compiled libraries are checked against this machine, which stands for the image only if it
+    // has a Kong.
     if kong.is_some() {
         check::ensure_libraries_fit(releases)?;
     }

@@ -141,6 +141,8 @@ async fn describe_install(
             install.plugin, fault.message
         )),
     }
+    // An install is planned only for other files, and these need another version. The check comes
+    // last, so that the error can name a changed file.
     if install.from == install.to {
         return Err(version_conflict(&install).into());
     }
@@ -194,7 +196,8 @@ pub async fn plan_removals(
     Ok(removals)
 }
 
-/// Without a database, the preview has each configuration once for every node.
+/// Counts distinct ids: without a database, the preview has each configuration once for every node.
+/// Returns `None` if the preview does not list all of them.
 fn count_configurations(preview: &RemovePreview) -> Option<usize> {
     let is_complete =
         preview.unknown.is_none() && preview.entities.len() == preview.references as usize;

@@ -100,7 +100,9 @@ pub(super) async fn avoid_version_conflict(
     package: &mut Package,
 ) -> Result<(), Fault> {
     let priority = Changes::of(package).priority;
-    if priority.is_none() && package.file(SERVER_FILE).is_none() {
+    // A plugin in Go keeps the options of its server in `SERVER_FILE`.
+    let has_given_options = priority.is_some() || package.file(SERVER_FILE).is_some();
+    if !has_given_options {
         return Ok(());
     }
     // Keep a version that the user has chosen.
@@ -164,6 +166,7 @@ pub(super) async fn warn_of_lost_priority(
     let Some(view) = installed.iter().find(is_replaced) else {
         return;
     };
+    // A plugin in Go loses nothing, because it inherits the installed priority.
     if Changes::of(package).priority.is_some() || !package.runtime().is_lua() {
         return;
     }

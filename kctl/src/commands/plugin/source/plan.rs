@@ -19,6 +19,7 @@ fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
         ..
     } = resolution;
     let mut lines = Vec::new();
+    // `lua` is the interpreter, which every Kong has.
     for name in on_nodes.iter().filter(|name| name.as_str() != "lua") {
         for provider in provided.providers(name) {
             lines.push(match &provider.version {

@@ -54,7 +54,7 @@ impl<'a> Staged<'a> {
     /// What Kong loads to run the plugin with `config`. `variables` are for plugins in Go.
     pub fn setup(&self, config: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
         let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
-        // The rehearsal starts the servers itself.
+        // The code that runs this setup starts the servers of `go_plugins` itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
         let needs_bundled = self.packages.iter().copied().any(may_use_bundled_plugins);
         if !needs_bundled {
@@ -71,6 +71,7 @@ impl<'a> Staged<'a> {
         Ok(Setup {
             conf: render_conf(&settings).into_bytes(),
             document: plan::build_document(self.plugin(), config, self.schema.as_ref()),
+            // The setting `plugins` above already decides whether bundled plugins load.
             plugins_in_use: None,
             go_plugins,
         })

@@ -46,6 +46,7 @@ impl Entities for Kong {
             .ok()
             .filter(|prepared| prepared.home() != ConfigHome::Database)?;
         let declared = self.read_declared_plugins(&prepared).ok().flatten();
+        // Without a readable declarative file, the configuration counts as sent by `POST /config`.
         Some(declared.map_or_else(|| POSTED_CONFIG_NAME.to_owned(), |declared| declared.place))
     }
 
@@ -79,6 +80,7 @@ impl Entities for Kong {
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
         self.detect_version().await?;
+        // Just after a reload, Kong's workers could miss the event that announces a write.
         self.wait_for_event_broker().await;
         self.entities_api()?.delete(id).await
     }

@@ -51,6 +51,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
                 ));
                 record.proven.listed.get(plugin)
             }
+            // The spec disables the plugin, but Kong does not start without one that is in use.
             (None, _) if record.attempts.was_in_use(plugin, plugin_spec.grant) => {
                 plan.notes.push(format!(
                     "Kong's configuration still used {plugin}, so the agent removes it later"

@@ -68,9 +68,11 @@ impl Repairs {
             self.reloads = 0;
         }
 
+        // A node without a fault needs no repair.
         let fault = fault?;
         let has_reloads_left = self.reloads < MAX_RELOADS;
         let is_kong_running = observed.kong.facts.state == KongState::Running;
+        // The limit protects requests, and a Kong that does not run serves none.
         if has_reloads_left || !is_kong_running {
             return None;
         }

@@ -111,8 +111,10 @@ pub fn is_secret(key: &str) -> bool {
     let has_secret_name = ["password", "secret", "token", "passphrase"]
         .iter()
         .any(|word| key.contains(word));
+    // nginx's `server_tokens` only decides whether responses show its version.
+    let only_sounds_secret = key.ends_with("server_tokens");
     // The URL of a proxy may contain a password.
-    (has_secret_name && !key.ends_with("server_tokens")) || key == "proxy_server"
+    (has_secret_name && !only_sounds_secret) || key == "proxy_server"
 }
 
 /// Puts a backslash before each `#` that the value's writer did not mean as the start of a comment.

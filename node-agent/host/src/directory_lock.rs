@@ -36,7 +36,8 @@ pub struct DirectoryLock {
 }
 
 impl DirectoryLock {
-    /// Locks the directories. Skips those that do not exist, because no agent can work there yet.
+    /// Locks the directories. Skips those that cannot be opened, such as one that does not exist
+    /// yet.
     ///
     /// # Errors
     /// `AGENT_RUNNING`.
@@ -104,6 +105,7 @@ impl LockFile {
         if !has_legacy_lock && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
+        // The agent must also start on a full disk. It then has at most the older lock.
         let Ok(file) = open_or_create(&place, &directory) else {
             return Ok(Self {
                 file: None,
@@ -166,7 +168,7 @@ fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
                 return Ok(file);
             }
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            Err(_) => {}
+            Err(_already_exists) => {}
         }
         match place.open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -102,7 +102,8 @@ impl Scratch {
     /// Lets nginx's workers enter the directory. They run as another user only if the master is
     /// root. `directive` is the value of nginx's `user`.
     fn admit_workers(&self, cli: &Cli, directive: Option<&str>) -> Result<(), Failure> {
-        if self.rights.user != 0 {
+        let is_master_root = self.rights.user == 0;
+        if !is_master_root {
             return Ok(());
         }
         let mut users = vec![cli.identity.worker_rights(directive)];
@@ -304,8 +305,8 @@ fn kill_all(prefix: &Path) {
         // List the children first, because they lose their parent when the master ends.
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);
-        // A master that is still starting may have forked since.
-        let _empty =
+        // A master that is still starting may have forked since, so kill its process group too.
+        let _group_may_be_empty =
             Pid::from_raw(tree.master.pid).map(|group| kill_process_group(group, Signal::KILL));
         children
             .into_iter()

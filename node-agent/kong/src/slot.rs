@@ -94,7 +94,7 @@ pub fn slot_path(plugin: &PluginName, placement: &Placement) -> PathBuf {
         .collect()
 }
 
-/// The directory of Lua modules, relative to the slot.
+/// The directory of Lua modules, relative to the slot; empty for the slot itself.
 pub fn modules_dir(method: &Method) -> &'static str {
     match method {
         Method::Luarocks { tree: None, .. } => TREE_LUA_DIR,

@@ -30,7 +30,8 @@ pub(super) struct Files<'a> {
     /// Asked in this order.
     pub sources: &'a [Box<dyn ArtifactSource>],
     pub packages: &'a Packages,
-    /// From the spec or the fallback. Without these signatures, nothing is fetched.
+    /// The signatures from the spec or the fallback. `None` if there is neither, because no member
+    /// has answered. Then nothing is fetched.
     pub signed: Option<&'a SignaturePolicy>,
     pub lua_path: Option<&'a str>,
 }
@@ -45,10 +46,13 @@ impl Files<'_> {
         former: &WantedPlugins,
     ) -> Result<Vec<String>, Fault> {
         let is_best_effort = self.options.may_start_incomplete();
-        let deadline = is_best_effort.then(|| Instant::now() + FETCH_TIMEOUT);
+        let shared_deadline = is_best_effort.then(|| Instant::now() + FETCH_TIMEOUT);
         let mut missing_releases = Vec::new();
         for (plugin, release) in wanted.listed.clone() {
-            match self.ensure_release(&plugin, &release, deadline).await {
+            match self
+                .ensure_release(&plugin, &release, shared_deadline)
+                .await
+            {
                 Ok(()) => continue,
                 Err(fault) if is_best_effort => tracing::warn!("{fault}"),
                 Err(fault) => return Err(fault),
@@ -73,7 +77,7 @@ impl Files<'_> {
         &self,
         plugin: &PluginName,
         release: &ReleaseRef,
-        deadline: Option<Instant>,
+        shared_deadline: Option<Instant>,
     ) -> Result<(), Fault> {
         if self.packages.verify(plugin, &release.placement()) {
             return Ok(());
@@ -83,7 +87,7 @@ impl Files<'_> {
         if let Some(signed) = self.signed {
             signed.check(&self.config.signed_by, plugin, &release.digest)?;
             for source in self.sources {
-                let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
+                let deadline = shared_deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
                 let staging_dir = self.packages.staging_dir();
                 let fetch = source.fetch(&release.digest, &staging_dir);
                 match tokio::time::timeout_at(deadline, fetch).await {

@@ -134,8 +134,10 @@ async fn report_culprit(
         kong_messages::load_failure_code(&message, Code::START_FAILED)
     };
     let report = pb::FailedStartRequest {
+        // `report_failed_start` fills this in with the node's identity.
         boot: None,
         kong_version: read_kong_version(config).await.unwrap_or_default(),
+        // Empty for a plugin that kctl did not install.
         digest: release
             .map(|(_, release)| release.digest.to_string())
             .unwrap_or_default(),

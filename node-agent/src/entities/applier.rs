@@ -147,7 +147,8 @@ impl EntityWorker {
         if !task.scan_only
             && let Some(advice) = ingress::Objects::of(&found).advice()
         {
-            record_scan(report, found, None);
+            let nothing_saved = None;
+            record_scan(report, found, nothing_saved);
             let message = format!(
                 "the ingress controller configures {}: {advice}",
                 task.plugin

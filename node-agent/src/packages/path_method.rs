@@ -56,6 +56,7 @@ fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathB
     let entries = lua_path
         .split(';')
         .chain(BUILTIN_LUA_PATH.split(';'))
+        // A relative entry starts in Kong's working directory, not in the agent's.
         .filter(|e| e.starts_with('/'));
     for entry in entries {
         let file = PathBuf::from(entry.replace('?', &module));
@@ -155,6 +156,7 @@ fn list_differences(
     }
     for extra in &package.extras {
         let path = &extra.entry.path;
+        // Hash one extra at a time, because a missing one makes the whole call fail.
         let hashes = hash_release(dir, &package.plugin, lua_root, std::slice::from_ref(path));
         if !hashes.is_ok_and(|(_, _, extras)| extras.contains(&extra.entry)) {
             differences.push(format!(

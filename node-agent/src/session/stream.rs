@@ -138,6 +138,8 @@ impl<'a> OpenStream<'a> {
     }
 
     /// Handles a message of the leader. Jobs get tasks of their own, so that the stream continues.
+    /// The session of the boot gate, which only fetches a spec before Kong starts, has no
+    /// `monitor`, `references` or `configs`, and ignores their jobs.
     async fn handle(&mut self, body: ControlBody) -> Result<(), SessionEnd> {
         let session = self.session;
         match body {
@@ -260,8 +262,9 @@ impl<'a> OpenStream<'a> {
 /// Whether no plugin is in the middle of a step.
 fn is_at_rest(status: &NodeStatus) -> bool {
     status.plugins.values().all(|plugin| {
-        // `word` names the plugin's progress. Views show words for unfinished work as busy.
-        let tone = mark(plugin.word.as_str()).0;
+        // `word` is the plugin's state, such as `fetching`. The table for displaying states already
+        // knows which ones are unfinished work: it gives them the tone `Busy`.
+        let (tone, _symbol) = mark(plugin.word.as_str());
         tone != Tone::Busy
     })
 }

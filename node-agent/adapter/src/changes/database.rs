@@ -31,6 +31,7 @@ impl Kong {
         if let Some(outage) = self.find_outage_while_starting().await {
             return Some(outage);
         }
+        // The API client records an outage that it meets, so only its end is recorded here.
         if let Some(api) = self.any_api()
             && let Err(failure) = api.check_database().await
             && failure.code == Code::DATABASE_UNREACHABLE
@@ -58,7 +59,7 @@ impl Kong {
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
     pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
-        self.runtime.database_outage().ongoing()?;
+        let _known_outage = self.runtime.database_outage().ongoing()?;
         self.find_outage().await
     }
 

@@ -26,7 +26,8 @@ impl Kong {
     ) -> bool {
         // Only the bundled plugins of the running Kong are known to load.
         let is_kong_replaced = self.installed_at() > prepared.modified;
-        if is_kong_replaced || self.config.preflight == Preflight::Boot {
+        let is_full_test_configured = self.config.preflight == Preflight::Boot;
+        if is_kong_replaced || is_full_test_configured {
             return false;
         }
 

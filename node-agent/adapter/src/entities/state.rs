@@ -27,7 +27,8 @@ pub(crate) struct EntityState {
     config_cache: ConfigCache,
     declared_names: Mutex<Option<CachedNames>>,
     last_edit: Mutex<Option<LastEdit>>,
-    /// The workers have the last posted configuration. A new agent does not know that.
+    /// Kong's workers are known to have rebuilt their caches from the last posted configuration. It
+    /// starts as false, because a new agent cannot know that.
     is_rebuild_over: AtomicBool,
     /// Kong has been ready at least once since the agent started.
     has_been_ready: AtomicBool,
@@ -48,8 +49,9 @@ pub(super) struct CachedNames {
     pub names: Names,
 }
 
-/// One change applies the same edit three times: to check it, to make it, and to verify it. Each
-/// would parse the whole file.
+/// The last edit of the declarative file, with the text before and after it. One change applies the
+/// same edit three times: to check it, to make it, and to verify it. Without this cache, each would
+/// parse the whole file.
 #[derive(Debug)]
 pub(super) struct LastEdit {
     pub edit: Edit,

@@ -109,6 +109,7 @@ impl Kong {
             observation.facts.version = running.unwrap_or(on_disk).to_string();
         }
 
+        // An unknown running version counts as different, so that the Kong on the disk is tested.
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
         // Discard the verdict if the disk now has another version than the tested one.
         let previous_target = state.upgrade.map(|upgrade| upgrade.on_disk);
@@ -266,6 +267,8 @@ impl Kong {
             declarative_file: declarative_file.as_deref(),
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
+        // `Parse` with `requiring_boot` starts Kong as `Preflight::Boot` would, but is less strict
+        // about errors in `init_worker`.
         let checked = runner.requiring_boot().test_conf(&conf.text).await?;
         // A warning means that a part of the test was skipped, which must not count as a success.
         checked.into_warning().map_or(Ok(()), Err)

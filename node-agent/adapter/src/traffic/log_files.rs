@@ -44,6 +44,7 @@ impl Sharing {
         if foreign_formats.contains(&&log.format_name) {
             Self::SameFormat
         } else if !foreign_formats.is_empty()
+            // In a container, the file may be kctl's copy of one of Kong's output streams.
             || supervised::is_copy(file.path())
             || log.siblings.iter().any(|name| is_same_file(&locate(name)))
             || error_logs.iter().any(|other| is_same_file(other.path()))
@@ -59,6 +60,7 @@ impl Sharing {
 pub(super) fn name_error_logs(prepared: &KongEnv) -> [&str; 2] {
     ["proxy_error_log", "proxy_stream_error_log"].map(|key| {
         let setting = prepared.get(key).unwrap_or("logs/error.log");
+        // A log level may follow the name.
         setting.split_whitespace().next().unwrap_or_default()
     })
 }

@@ -167,10 +167,12 @@ impl Silence {
         let Some(doubt) = self.find_doubt(log, witness) else {
             return State::Trusted;
         };
+        // A log that is already silent keeps its first cause, and needs no new check of clients.
         if let Some(cause) = self.cause() {
             return State::Silent(cause);
         }
-        // A standby node gets health checks on its Status API, and bare connections on its proxy.
+        // A standby node rightly logs nothing: it gets only health checks on its Status API, and
+        // bare connections on its proxy. These stay below `MIN_RATE` requests a second.
         let may_be_health_checks = ended * 1_000 < MIN_RATE * window_ms;
         if doubt == Doubt::NeverWritten && may_be_health_checks {
             return State::Trusted;

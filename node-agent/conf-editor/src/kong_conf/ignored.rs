@@ -60,6 +60,7 @@ impl KongConf {
                 numbers: line.numbers.clone(),
                 text: String::from_utf8_lossy(&line.joined(&self.text)).into_owned(),
             })
+            // The first `[section]` ends the top level.
             .take_while(|line| !line.text.starts_with('['))
             .collect();
 
@@ -112,6 +113,7 @@ fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
 
     let rest = after_word.trim_start();
     let (why, value) = if let Some(value) = rest.strip_prefix('=') {
+        // Without a mistake in its key, this is a line that Kong reads.
         (find_key_mistake(line, word, key)?, value)
     } else if let Some(value) = rest.strip_prefix(':') {
         (
@@ -126,6 +128,7 @@ fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
 
     let end = grammar::comment_start(value.as_bytes(), Comments::Unescaped).unwrap_or(value.len());
     Some(IgnoredSetting {
+        // The caller fills these in.
         lines: Vec::new(),
         key: key.to_owned(),
         value: value[..end].trim().to_owned(),

@@ -125,6 +125,7 @@ impl RouteRecorder {
     /// The watches whose routes the gateway has to look up.
     pub fn list_wanted(&self) -> RouteWatches {
         match self.blind_spot {
+            // Routes are of no use while no request can be attributed to one.
             Some(_) => RouteWatches::new(),
             None => self.selectors.clone(),
         }
@@ -296,6 +297,7 @@ impl RouteRecorder {
                 Some(Ok(set)) => Some((set, watch.changed_at())),
                 Some(Err(_)) | None => None,
             });
+        // The ledger keeps running sums for these changes, which makes their reports cheap.
         self.ledger.follow(changes);
 
         self.report = RouteReport::default();

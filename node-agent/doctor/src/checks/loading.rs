@@ -211,6 +211,7 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
             "{name} is in use, so removing it from the list would keep Kong from starting too"
         ));
     }
+    // The database may have configurations of it, and Kong would then not start without it.
     if used.is_none() && facts.database.is_used {
         return finding.detail("kctl could not find out whether it is in use");
     }
@@ -246,7 +247,7 @@ fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
 }
 
 fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
-    // `checks/files.rs` reports these.
+    // `checks/files.rs` reports unreadable files and dangling links.
     if !files.unreadable.is_empty() || !files.dangling_links.is_empty() {
         return None;
     }

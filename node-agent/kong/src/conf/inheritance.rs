@@ -37,8 +37,8 @@ const INHERITED_PREFIXES: &str = "\
     real_ip_ error_template_ upstream_keepalive db_cache_ db_update_ worker_ router_ route_ \
     request_debug wasm pdk_";
 
-/// Prefixes of keys that are always inherited. [`crate::scratch::isolation`] takes care of the directives
-/// for nginx.
+/// Prefixes of keys that are always inherited. [`crate::scratch::isolation`] takes care of the
+/// directives for nginx.
 const ALWAYS_INHERITED_PREFIXES: &str = "nginx_ vault_";
 
 /// Prefixes of the database's keys. Only a Kong that cannot start without a database inherits them.
@@ -133,7 +133,8 @@ impl ScratchConfig {
         }
     }
 
-    /// Makes Kong use only `servers`, which were started for it. They get names that no program has.
+    /// Makes Kong use only `servers`, which were started for it. They are renamed for the same
+    /// reason as in [`Self::add_query_only_servers`].
     pub fn replace_servers(&mut self, servers: &[PluginServer]) {
         self.environment
             .retain(|name, _| !name.starts_with("KONG_PLUGINSERVER_"));

@@ -101,6 +101,8 @@ impl Cli {
         let mut variables = identity.variables.clone();
         // Keep what plugins may read, but none of Kong's settings.
         variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
+        // Under `kctl node-agent run`, Kong's settings are in the environment, so add them after
+        // all.
         variables.extend(supervised::environment());
         Self {
             bin: bin.to_owned(),
@@ -175,6 +177,8 @@ impl Cli {
             command.arg(TEMPLATE_OPTION).arg(path);
         }
 
+        // `Deferred`: the command itself may still write files. It only passes the limit on to the
+        // Kong that it starts.
         let spawned = match &self.seal {
             Some(seal) => seal
                 .spawn(command, FileLimit::Deferred)
@@ -291,8 +295,8 @@ impl Cli {
     }
 }
 
-/// Changes the umask of this process, which commands inherit. With 027, workers of another user
-/// could not read a new prefix.
+/// Loosens the umask of this process, which commands inherit, to at most 022. With a stricter one
+/// such as 027, workers of another user could not read a new prefix.
 fn loosen_umask() {
     let usual = Mode::from_raw_mode(0o022);
     // `umask` returns the former mask, and there is no other call that reads it.

@@ -3,6 +3,9 @@
 //! about the real Kong.
 //!
 //! The functions return the need in words, such as "my-auth needs the network".
+//!
+//! An *exchange* is one request on its way through Kong. A *round* pairs the exchanges of the
+//! former and the new release for the same request.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +53,7 @@ fn may_decide_outcome(call: &Call, exchange: &Exchange, tested_plugin: &str) -> 
         // until a timer has fetched its data.
         outcome.is_failure() && !outcome.has_thrown
     } else if call.plugin == tested_plugin || call.has_answered {
+        // The tested plugin, or the one that answered the client, decides the outcome directly.
         true
     } else {
         // Another plugin let the request pass, perhaps without data that the tested one reads.

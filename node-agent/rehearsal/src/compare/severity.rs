@@ -1,5 +1,8 @@
 //! Rates a request that ends differently with the new release: what kind of change that is, whether
 //! it stops the upgrade, and how the report words it.
+//!
+//! A request has *passed* if it reached the upstream. It is *rejected* with any 4xx, and *denied*
+//! with a 401 or 403 from Kong itself. A *failure* is a 5xx, or no answer.
 
 use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, Severity};
 
@@ -45,6 +48,7 @@ fn choose_kind(former: Outcome, new: Outcome) -> DifferenceKind {
     } else if former.is_denied() && new.has_passed {
         DifferenceKind::Opened
     } else if new.is_rejected() && !former.is_rejected() && !former.is_failure() {
+        // Despite its name, this kind covers every new 4xx.
         DifferenceKind::Denied
     } else {
         DifferenceKind::Status

@@ -53,6 +53,7 @@ impl Pin {
         }
     }
 
+    /// With matchers, the pin is repeated in numbered headers, to have more than any other route.
     fn header_names(self) -> Vec<String> {
         match self {
             Self::Expression { .. } => vec![PIN_HEADER.to_owned()],
@@ -66,6 +67,7 @@ impl Pin {
 fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
     let header = PIN_HEADER.replace('-', "_");
     let mut expression = format!("http.headers.{header} == \"{}\"", route.id());
+    // Keep the original expression for its paths, unless it might turn a request away.
     if let Some(original) = route.expression()
         && route.condition().surely_matches_all(requests)
     {
@@ -82,6 +84,7 @@ fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
 fn write_matchers(route: &mut Route, requests: &[Draft], header_names: &[String]) {
     let methods: Vec<&String> = requests.iter().map(|request| &request.method).collect();
     let hosts: BTreeSet<String> = requests.iter().map(Draft::authority).collect();
+    // The requests lack the pin's headers yet, so the route gets these only after the test below.
     row::remove_fields(&mut route.row, &["headers"]);
     route.row["methods"] = json!(methods);
     route.row["hosts"] = json!(hosts);

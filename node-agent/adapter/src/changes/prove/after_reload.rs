@@ -248,7 +248,9 @@ impl Kong {
         }
     }
 
-    /// Kong's control plane or a tool may send a configuration as soon as the change has ended.
+    /// Waits until the new workers get each other's events; before that, they may miss a new
+    /// configuration. Kong's control plane, or a tool that uses `POST /config`, may send one as
+    /// soon as the change has ended.
     async fn wait_until_configurable(&self, tree: &ProcessTree) {
         if let Ok(prepared) = self.read_prepared_cached()
             && (prepared.role() == KongRole::DataPlane || self.is_posted(&prepared))
@@ -308,6 +310,7 @@ impl Kong {
         // Allow one tick for the rounding of start times.
         let is_new =
             |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
+        // A Kong that was down had no workers, but needs at least one.
         let old_count = baseline.tree.serving().count().max(1);
         let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
         if is_replacement_unfinished {
@@ -338,6 +341,8 @@ impl Kong {
 
         match self.readiness(prepared).await {
             Some(Readiness::NotReady(reason)) => {
+                // The same reason as before is not the fault of this reload, unless it says that a
+                // reload is unfinished.
                 let predates_reload = !is_reload_unfinished(&reason)
                     && baseline.readiness == Some(Readiness::NotReady(reason.clone()));
                 if predates_reload || is_unrelated_to_reload(&reason) {

@@ -65,6 +65,7 @@ impl<'a> Servers<'a> {
     fn add_proxy(&mut self, server: &'a [Directive], logs: &Level<'a>) {
         let root = blocks(server, "location")
             .find(|(head, _)| head.args == ["/"] || head.args == ["^~", "/"]);
+        // Without a `location /`, the server's own logs apply.
         self.proxy
             .push(inherit(root.map_or(&[], |(_, body)| body), logs));
         for (_, location) in blocks(server, "location") {

@@ -124,12 +124,10 @@ impl ExistingConfigs {
         let mut descriptions = Vec::new();
         let mut reasons = BTreeSet::new();
         for Rejection { body, id, reason } in rejections {
-            // After the first examples, only another reason tells the user more.
-            let limit = if reasons.insert(reason) {
-                MAX_QUOTED
-            } else {
-                MAX_NAMED
-            };
+            // Quote the first `MAX_NAMED` rejections. After these, only a new reason tells the user
+            // more.
+            let is_new_reason = reasons.insert(reason);
+            let limit = if is_new_reason { MAX_QUOTED } else { MAX_NAMED };
             if descriptions.len() >= limit {
                 continue;
             }
@@ -210,6 +208,7 @@ pub(super) fn check_parse_error(configs: &[ExistingConfigs], reason: &str) -> Re
     if !reason.contains(phrases::IN_CONFIG) {
         return Ok(());
     }
+    // The schema is not at hand here, so treat every value as secret.
     let reason = configs
         .iter()
         .flat_map(ExistingConfigs::bodies)

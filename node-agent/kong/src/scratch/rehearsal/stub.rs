@@ -1,4 +1,6 @@
 //! Stands for every upstream of a rehearsal. It records the request, and always answers the same.
+//!
+//! A *rehearsal* sends test requests through a new release in a temporary Kong.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -35,6 +37,7 @@ impl Stub {
     #[expect(clippy::disallowed_methods, reason = "no other user can write there")]
     pub fn listen(socket: &Path) -> io::Result<Self> {
         let listener = UnixListener::bind(socket)?;
+        // Kong's workers may run as another user.
         fs::set_permissions(socket, Permissions::from_mode(0o666))?;
         let received = Received::default();
         let server = tokio::spawn(serve(listener, Arc::clone(&received)));
@@ -69,11 +72,13 @@ async fn answer(
     let (head, body) = request.into_parts();
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     *received.lock() = Some(UpstreamRequest {
+        // Only Kong knows which upstream it meant. The caller of `take_request` fills that in.
         address: String::new(),
         method: head.method.to_string(),
         path: head.uri.to_string(),
         message: Message {
             headers: list_headers(&head.headers),
+            // A body that is too large or incomplete is recorded as empty.
             body: body.unwrap_or_default().to_bytes().into(),
         },
     });

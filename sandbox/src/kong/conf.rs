@@ -274,6 +274,7 @@ fn parse_listeners(
     for key in LISTEN_SETTINGS {
         match listen::parse(key, values.get(key).map_or("off", String::as_str)) {
             Ok(listeners) => {
+                // Kong has no `cluster_ssl_enabled`: that listener always uses TLS.
                 if key != "cluster_listen" {
                     let has_ssl = listeners.iter().any(|listener| listener.ssl);
                     let ssl_key = key

@@ -176,6 +176,7 @@ impl Store {
         let path = self.path()?;
         let file = match File::open(path) {
             Ok(file) => file,
+            // The first write creates the file. Until then, the datastore is empty.
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.is_reachable() => {
                 return Ok(Rc::new(Data::default()));
             }

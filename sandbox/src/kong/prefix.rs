@@ -27,7 +27,7 @@ const HEADER: &str = "\
 
 ";
 
-/// Path of `.kong_env` in a prefix.
+/// Path of `.kong_env` in a prefix. Before Kong 0.10, that file is called `kong.conf`.
 pub fn kong_env(prefix: &Path) -> PathBuf {
     prefix.join(if version::since(0, 10, 0) {
         ".kong_env"
@@ -293,6 +293,7 @@ fn write_conf(conf: &Conf, prefix: &Path, custom_conf: Option<String>) -> io::Re
         prefix.join("nginx-inject.conf"),
         injected_directives(conf, "main"),
     )?;
+    // A real prefix has these files too, but the stand-in needs nothing in them.
     for name in [
         "nginx-kong-inject.conf",
         "nginx-kong-stream-inject.conf",

@@ -130,6 +130,7 @@ pub fn page_query(request: &Incoming) -> PageQuery {
         size: arg("size"),
         offset: arg("offset"),
         tags: arg("tags"),
+        // This only selects the form of offsets. `Target::list` sets it for its node.
         is_dbless: false,
     }
 }
@@ -160,6 +161,7 @@ fn serve_foreign_key(
         request,
         kind: referenced_kind.table,
         parent: None,
+        // A single entity has no next page.
         path: String::new(),
     }
     .serve_entity(id)

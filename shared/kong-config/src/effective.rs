@@ -67,7 +67,7 @@ pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
 fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let matches =
         |wanted: &Option<String>, given: &Option<String>| wanted.is_none() || wanted == given;
-    let group = match &scope.consumer_group {
+    let group_position = match &scope.consumer_group {
         Some(group) => Some(
             request
                 .consumer_groups
@@ -84,7 +84,7 @@ fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let rank = PRECEDENCE
         .iter()
         .position(|combination| *combination == parts.as_slice())?;
-    does_match.then_some((rank, group))
+    does_match.then_some((rank, group_position))
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub struct OtherRelease {
 }
 
 impl OtherRelease {
-    /// This release's modules that `other` has with different content, or that lie in its
-    /// directory.
+    /// This release's modules that `other` has with different content, or that lie in the plugin
+    /// directory of `other`.
     fn conflicting_paths(&self, other: &Self) -> impl Iterator<Item = &String> {
         let other_directory = format!("kong/plugins/{}/", other.plugin);
         self.modules.iter().filter_map(move |(path, digest)| {
@@ -64,6 +64,7 @@ impl From<&PluginView> for OtherRelease {
 pub struct Clash {
     pub path: String,
     pub plugin: String,
+    /// The other plugin, and its version.
     pub other: String,
     pub version: String,
 }

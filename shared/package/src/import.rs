@@ -57,6 +57,7 @@ pub fn import(
     archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
     let is_built = tree.is_built_rock();
     let evaluator = ConstantEvaluator::default();
+    // Hold an error back for now: an unread rockspec may be its cause, and is reported first.
     let mut sources = source::find_in_archive(tree, unpack_budget, file_name, options, &evaluator);
 
     let mut warnings = Vec::new();

@@ -77,7 +77,6 @@ pub(super) fn read<R: io::BufRead + Seek>(
     tree: &mut Tree,
     unpack_budget: &mut u64,
 ) -> Result<(), Fault> {
-    let to_fault = |e: io::Error| read_error(&e, "");
     let length = input.seek(SeekFrom::End(0)).map_err(to_fault)?;
     let (list_at, mut entries) = read_entry_list(input, length)?;
     let total = entries
@@ -107,6 +106,12 @@ pub(super) fn read<R: io::BufRead + Seek>(
     Ok(())
 }
 
+/// Describes a failed read without naming an entry.
+fn to_fault(error: io::Error) -> Fault {
+    let no_entry = "";
+    read_error(&error, no_entry)
+}
+
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
@@ -116,7 +121,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 fn read_exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Fault> {
-    match fill(input, buffer).map_err(|e| read_error(&e, ""))? {
+    match fill(input, buffer).map_err(to_fault)? {
         n if n == buffer.len() => Ok(()),
         _ => Err(truncated(what)),
     }
@@ -124,7 +129,6 @@ fn read_exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(
 
 /// Reads the list of entries; returns its position and the entries.
 fn read_entry_list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), Fault> {
-    let to_fault = |e: io::Error| read_error(&e, "");
     let tail_at = length.saturating_sub(MAX_END);
     input.seek(SeekFrom::Start(tail_at)).map_err(to_fault)?;
     let mut tail = Vec::new();
@@ -337,6 +341,7 @@ fn unpack<R: io::BufRead>(
     };
 
     let has_unread_bytes = compressed.limit() != 0;
+    // Damaged content may leave bytes unread too, but gets the error below.
     if has_unread_bytes && read == entry.size && crc == entry.crc {
         return Err(corrupt(format!("{name} has extra bytes after its content")));
     }
@@ -356,9 +361,7 @@ fn read_content(input: &mut dyn Read, entry: &Entry, tree: &mut Tree) -> Result<
     };
     let read = if entry.mode & TYPE_MASK == TYPE_SYMLINK {
         let mut target = Vec::new();
-        reader
-            .read_to_end(&mut target)
-            .map_err(|e| read_error(&e, ""))?;
+        reader.read_to_end(&mut target).map_err(to_fault)?;
         tree.add_link(&entry.name, &target)?;
         target.len() as u64
     } else {

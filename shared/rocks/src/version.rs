@@ -69,8 +69,9 @@ impl RockVersion {
     pub fn is_development(&self) -> bool {
         // `floor` drops a number after the word, as in `dev2`.
         let is_branch = |part: &f64| BRANCHES.iter().any(|(_, value)| part.floor() == *value);
-        let main = self.text.split('-').next().unwrap_or_default();
-        self.parts.iter().any(is_branch) || !main.contains(|c: char| c.is_ascii_digit())
+        let before_dash = self.text.split('-').next().unwrap_or_default();
+        let is_only_a_word = !before_dash.contains(|c: char| c.is_ascii_digit());
+        self.parts.iter().any(is_branch) || is_only_a_word
     }
 
     pub fn is_pre_release(&self) -> bool {

@@ -1,5 +1,8 @@
 //! The last step of a comparison: turns an entry and its live entity into a [`Change`], with the
 //! body to send to Kong and the list of fields that differ.
+//!
+//! An *entry* is a plugin configuration as the user wants it, and its *live entity* is the one in
+//! Kong. A *masked* value is a placeholder for a secret, and keeps the value that Kong has.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +59,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         )?;
 
         let body = build_body(wanted, &pair.id, config, live.as_ref());
+        // A shortcut: most unchanged entities are spelled exactly alike, and need no diff.
         if let Some(live) = &live
             && pair.keeps_id()
             && is_written_alike(&body, live, wanted.schema)
@@ -108,6 +112,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             scope: live.scope.clone(),
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),
+            // A deletion shows the values that differ from the defaults.
             fields: diff(
                 &comparable_form(&live.fields.unpack(), schema),
                 &default_form(schema),

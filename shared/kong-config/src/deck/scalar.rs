@@ -99,6 +99,7 @@ pub(super) fn is_surely_text(text: &str) -> bool {
     let is_keyword = keywords
         .iter()
         .any(|keyword| text.eq_ignore_ascii_case(keyword));
+    // YAML 1.1 ignores `_` in numbers, so test both spellings.
     let is_read_as_text = [text, &without_underscores]
         .iter()
         .all(|text| matches!(interpret_scalar(text), Meaning::Plain(Value::String(_))));

@@ -1,8 +1,8 @@
 //! Detects extra modules that would *shadow* one of Kong's: Lua would load the plugin's copy for
 //! all code in that Kong. This is an error unless the user allows it.
 //!
-//! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every
-//! Kong in use has are Kong's.
+//! `kongs` are the Kongs that will load the plugin. An empty list means that they are unknown. A
+//! module then counts as Kong's only if both versions of [`IN_USE`] have it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

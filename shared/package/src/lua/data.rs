@@ -52,6 +52,7 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
                 let text = self.read_string()?;
                 (self.visit)(&self.keys, text);
             }
+            // Skip a number or a boolean. A table that is nested too deeply fails here.
             _ => self.read_word().map(|_| ())?,
         }
         self.keys.pop();

@@ -55,6 +55,7 @@ pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> 
         .collect();
     Ok(RockspecGlobals {
         globals,
+        // Reading an undefined name has already failed above.
         undefined: Vec::new(),
     })
 }
@@ -126,6 +127,7 @@ impl<'a> Reader<'a> {
         if !self.eat("==") {
             return Some(left);
         }
+        // Only strings are compared; any other operand needs Lua.
         Some(Value::Bool(
             left.text()? == self.read_concatenation()?.text()?,
         ))

@@ -108,6 +108,7 @@ impl Series {
 
     /// Merges the spans that now share a cell, and drops those that are too old or too many.
     pub(super) fn merge_aged_spans(&mut self, grid: &Grid) {
+        // `dedup_by` passes the later span first, and drops it if the closure returns true.
         self.spans.dedup_by(|newer, older| {
             let is_same_cell = older.first >= grid.find_cell_start(newer.last);
             if is_same_cell {

@@ -120,8 +120,8 @@ impl Merge {
         } else {
             self.value.elements()
         };
-        let is_scalar = sources.is_empty() && !self.value.is_null();
-        if is_scalar || !sources.iter().all(Node::is_map) {
+        let is_scalar_or_empty_list = sources.is_empty() && !self.value.is_null();
+        if is_scalar_or_empty_list || !sources.iter().all(Node::is_map) {
             return fail(
                 "<< needs a map or a list of maps",
                 "refer to an anchor of a map: <<: *name",

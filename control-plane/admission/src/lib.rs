@@ -138,6 +138,7 @@ impl OperationRequest {
             previous_method: previous
                 .map(|previous| previous.method.clone())
                 .unwrap_or_default(),
+            // Callers set the options that only their kind of operation has, such as this one.
             adopt: false,
             set_nginx: subject.set_nginx,
             previous_set_nginx: previous.is_some_and(|previous| previous.set_nginx),

@@ -84,6 +84,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
     // A node has one entity task. An operation's task takes precedence over the search for
     // leftovers.
+    // The order is reversed to agree with older members, which give the task to the last plugin.
     spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::scan_task(state, &record.group, group, node);
@@ -455,7 +456,7 @@ fn choose_entity_task<'a>(
         let operation = state.running_operation(plugin)?;
         Some((operation, entity_task(operation, node)?))
     });
-    // Older members take the first task, and all members must derive the same spec.
+    // Older members go by the order of `plugins` alone, and all members must derive the same spec.
     let (_, task) = if entity_queue::is_ordered(state) {
         tasks.min_by_key(|(operation, _)| entity_queue::rank(operation))?
     } else {

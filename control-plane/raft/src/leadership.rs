@@ -28,6 +28,7 @@ impl Leadership {
             .as_ref()
             .is_some_and(|time| TokioInstant::now() - **time < election_timeout);
         let was_elected = metrics.state == ServerState::Leader;
+        // A single voter is its own quorum, and needs no confirmation.
         let is_leader =
             was_elected && metrics.running_state.is_ok() && (is_only_voter || is_confirmed);
         let leader = if was_elected && !is_leader {

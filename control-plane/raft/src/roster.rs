@@ -79,6 +79,7 @@ impl Roster {
                 let own = if started_empty {
                     rand::random_range(UNNAMED + 1..u64::MAX)
                 } else {
+                    // A log without a roster comes from an older build or from a restore.
                     UNNAMED
                 };
                 let record = RosterRecord {
@@ -215,6 +216,7 @@ impl Roster {
     /// # Errors
     /// The fault of [`Self::wait_until_ended`].
     pub(super) async fn wait_until_active(&self) -> Result<(), Fault> {
+        // The wait cannot fail, because the sender lives as long as `self`.
         drop(
             self.participation
                 .subscribe()

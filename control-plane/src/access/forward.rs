@@ -47,7 +47,11 @@ impl Forwarder {
     ) -> Option<String> {
         // Members can call the leader directly. Forwarding at most once prevents loops.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
-        if rule.local || self.publisher.is_leader() || is_member || headers.contains_key(FORWARDED)
+        let any_member_can_answer = rule.local;
+        if any_member_can_answer
+            || self.publisher.is_leader()
+            || is_member
+            || headers.contains_key(FORWARDED)
         {
             return None;
         }
@@ -64,7 +68,7 @@ impl Forwarder {
         let leader = self.publisher.leader_url()?;
         match headers.get(REDIRECT_UNLESS) {
             // The client prefers a redirect, unless it cannot reach this leader itself.
-            Some(unreachable) if unreachable != leader.as_str() => None,
+            Some(unreachable_leader) if unreachable_leader != leader.as_str() => None,
             _ => Some(leader),
         }
     }
@@ -88,6 +92,7 @@ pub(super) async fn send_to_leader(
         .extensions()
         .get::<ConnectionPeer>()
         .and_then(|peer| peer.certificate.as_ref());
+    // Encoding cannot fail. If it did, the leader would reject the empty header.
     let text = BASE64.encode(serde_json::to_vec(&certificate).unwrap_or_default());
     request.headers_mut().insert(
         FORWARDED,
@@ -103,9 +108,10 @@ pub(super) async fn send_to_leader(
             "the connection to the leader broke ({error}); the change may or may not have taken \
              effect"
         );
+        let no_redirect = None;
         Fault::new(Code::NO_QUORUM, message)
             .hint("repeat the command with the same --request-id")
-            .to_status(None)
+            .to_status(no_redirect)
             .into_http()
     })
 }

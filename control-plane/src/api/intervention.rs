@@ -181,6 +181,7 @@ impl Api {
                 })
             })?;
             if dry_run {
+                // `?` passes on a rejection of the command. What remains is the result of `view`.
                 return self.dry_run(vec![command], view).await?;
             }
             match self.propose(command).await {

@@ -118,6 +118,7 @@ fn will_have_plugin(state: &ClusterState, operation: &Operation, id: &NodeId, no
 /// A note if the undo of a removal cannot restore configurations, because the user owns the files.
 fn declarative_config_note(state: &ClusterState, operation: &Operation) -> Option<String> {
     let Operation { plugin, group, .. } = operation;
+    // An undo that replaces no release brings back a plugin that was removed.
     let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
     let has_dbless_node = state
         .nodes_of(group)

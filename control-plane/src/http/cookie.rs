@@ -76,6 +76,7 @@ impl Sessions {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Timestamp::now();
         ended.retain(|_, until| now < *until);
+        // The limit bounds the memory. Beyond it, the session stays valid until it expires.
         if ended.len() < MAX_ENDED {
             ended.insert(id, session.until);
         }

@@ -65,6 +65,7 @@ async fn reconcile(
             apply_change(consensus, change).await;
         }
 
+        // In any other state, a member is still joining or leaving.
         let is_settled = wanted
             .values()
             .all(|member| matches!(member.standing, MemberState::Voter | MemberState::Removed));

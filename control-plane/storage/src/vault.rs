@@ -65,6 +65,7 @@ impl Vault {
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
         if self.consensus.with_state(keys::current_key_id).is_some() {
+            // The state names a key, so this only looks it up and mints none.
             return self.get_or_mint_key().await.map(drop);
         }
 
@@ -76,6 +77,7 @@ impl Vault {
     async fn check_key_of_stored_files(&self) -> Result<(), Fault> {
         let mut last_error = None;
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
+            // A file that this member cannot read says nothing about the key.
             let Ok(bytes) = self.artifacts.get_sealed(&digest).await else {
                 continue;
             };
@@ -143,6 +145,7 @@ impl Vault {
                 key: id_of(new_key),
                 former,
             },
+            // These two name the present keys. The command is rejected if those change meanwhile.
             replaces: state.sealing.as_ref().map(|sealing| sealing.key.clone()),
             minted: state.sealing_key.is_some(),
         })
@@ -210,6 +213,7 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub fn unseal(&self, context: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+        // Bytes that are not sealed get the empty id, for which `find_key` fails.
         let key_id = sealed_with(bytes).unwrap_or_default();
         sealed::open(&self.find_key(&key_id)?, context, bytes)
     }

@@ -68,7 +68,7 @@ pub(crate) fn plan_entity_work(
     }
     let found = match applier_report(round) {
         Some((scan, _)) => scan.entities.len(),
-        // Without a scan, the number is unknown.
+        // Without a scan, it is only known that there is at least one.
         None if is_found_while_queued(round, step) => 1,
         None => 0,
     };
@@ -85,9 +85,10 @@ pub(crate) fn plan_entity_work(
     if attempts > MAX_RESTARTS {
         return round.wait(waiting_on_recreated_entities(round, found));
     }
+    let no_error = None;
     Some(round.reroute_command(
         Phase::Progressing,
-        None,
+        no_error,
         runbook::detach_again(round.state, operation),
     ))
 }
@@ -304,7 +305,8 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         {
             return round.wait(waiting);
         }
-        return Some(round.pause_command(cause, None));
+        let failed_node = None;
+        return Some(round.pause_command(cause, failed_node));
     }
     // Entries of declarative files are not recorded, so their number is unknown here.
     let deleted = match operation.entities.len() {
@@ -527,6 +529,7 @@ fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Wai
     }
 }
 
+/// Records a wait for a data plane that still runs an older configuration.
 pub(super) fn wait_for_plane(
     round: &mut PlanningRound<'_>,
     late: LaggingPlane<'_>,

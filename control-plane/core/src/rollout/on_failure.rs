@@ -52,6 +52,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
 fn choose_failure_to_report(step: &Step) -> Option<(&NodeId, &Failure)> {
     step.failed_nodes()
         .min_by_key(|(_, failure)| match failure.code {
+            // A rehearsal tests the release itself, so its failure holds for every node.
             Code::REHEARSAL_FAILED => 0,
             Code::NODE_DEADLINE => 2,
             _ => 1,
@@ -66,7 +67,8 @@ pub(super) fn pause_or_roll_back(
     failed_node: Option<&NodeId>,
 ) -> Command {
     if let Some(node) = failed_node {
-        // Below feature level 5, `older_releases::is_pause_for` needs this format.
+        // Below feature level 5, a pause does not store its node. `older_releases::is_pause_for`
+        // then reads it from this prefix.
         failure.message = format!("{node}: {}", failure.message);
     }
 

@@ -58,7 +58,7 @@ pub fn is_harmed(
     {
         return true;
     }
-    // Growing memory is only reported.
+    // Growing memory is reported to the user, but does not count as harm to clients.
     later::find_harm(state, fleet, node, now)
         .iter()
         .any(|harm| harm.code != Code::MEMORY_GROWS)

@@ -248,7 +248,8 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::StartOperation { operation } => state.requests.contains_key(&operation.request_id),
         Command::Intervene { request, .. } => state.requests.contains_key(&request.id),
-        // An upload replaces a provisional record.
+        // A provisional release was uploaded only for a dry run. A new upload replaces it, and so
+        // is no repetition.
         Command::RegisterRelease { release } => state
             .releases
             .get(&release.digest)

@@ -22,6 +22,7 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
 }
 
 fn check_database(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
+    // `datastore` is a hash of the database's address, and empty on a node without a database.
     let mut database_nodes = state
         .nodes_of(group)
         .filter(|(_, node)| !node.facts.datastore.is_empty());

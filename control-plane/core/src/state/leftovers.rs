@@ -63,7 +63,8 @@ fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
     }
 
     // An aborted dry run does not wait for its node at all.
-    if operation.policy.rehearsal_only && operation.current_step().is_some() {
+    let has_unfinished_steps = operation.current_step().is_some();
+    if operation.policy.rehearsal_only && has_unfinished_steps {
         nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
     }
 
@@ -169,6 +170,7 @@ pub(super) fn forget(
     {
         group.leftovers.remove(plugin);
     }
+    // The plugin leaves the node's spec, so the specs get a new generation.
     state.generation = at.index;
     Ok(vec![Event::LeftoverForgotten {
         node: node.clone(),

@@ -45,7 +45,8 @@ pub(super) fn assign(
     ensure_step_may_run(state, operation, step)?;
 
     let operation = operation_mut(state, id)?;
-    // A node that takes over loses its verdict, so that the barrier waits for it again.
+    // Reset the node's entry. If it has passed its preflight already, the step must wait for it
+    // again.
     operation.steps[step]
         .nodes
         .insert(node.clone(), Arc::default());
@@ -76,7 +77,7 @@ pub(super) fn conclude(
     }
 
     operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
-    // The spec of a node that has dropped out may lose the task.
+    // Mark the specs as changed: a rehearser that has dropped out may lose its task now.
     state.generation = at.index;
     Ok(vec![Event::RehearsalConcluded {
         operation: id.clone(),

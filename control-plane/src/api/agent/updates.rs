@@ -159,7 +159,8 @@ impl AgentStream {
         let level_one = spec.clone().at_level(Level::ONE);
         let level_two = spec.at_level(Level::TWO);
         self.send(ToAgent::Spec((&level_two).into())).await?;
-        if level_one.hash() != hash {
+        let uses_newer_features = level_one.hash() != hash;
+        if uses_newer_features {
             self.send(ToAgent::Spec((&level_one).into())).await?;
         }
         Ok(())

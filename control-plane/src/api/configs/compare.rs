@@ -118,6 +118,7 @@ impl Api {
         list: Option<Listing>,
         assumptions: Assumptions,
     ) -> Result<ComparedRequest, Fault> {
+        // Kong must have loaded the requested plugins, except those whose schema is only assumed.
         let plugins: BTreeSet<String> = request
             .entries
             .iter()

@@ -119,6 +119,7 @@ fn limit_lines(changes: &[FileChange]) -> Vec<File<'_>> {
     files
 }
 
+/// Loads a release's files, without the content of Go executables.
 async fn load_package(request: &PageRequest, digest: &str) -> Result<Package, Fault> {
     let digest: Digest = digest
         .parse()

@@ -111,6 +111,7 @@ fn build_progress_bar(steps: &[&StepView]) -> Bar {
         .rev()
         .map(|(badge, count)| (badge.tone, *count))
         .collect();
+    // The sort is stable, so it only moves the idle segments to the end.
     segments.sort_by_key(|(tone, _)| *tone == Tone::Idle);
     Bar::shares(&segments)
 }
@@ -177,6 +178,7 @@ pub(super) fn current_step(operation: &OperationView) -> Option<&StepView> {
 
 /// The number of verified nodes, including those whose details were dropped.
 pub(super) fn verified_count(step: &StepView) -> usize {
+    // Nodes without details have no status, so they count as verified only if the step succeeded.
     let forgotten = if step.phase == StepPhase::Done {
         step.forgotten as usize
     } else {

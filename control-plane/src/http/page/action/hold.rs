@@ -61,7 +61,8 @@ impl Action for HoldAction {
     }
 
     async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
-        let back = self.send(request, String::new(), Mode::DryRun).await?;
+        let no_reason = String::new();
+        let back = self.send(request, no_reason, Mode::DryRun).await?;
         let noun = if self.targets_group { "group" } else { "node" };
         let verb = self.change;
         let name = &request.name;

@@ -121,6 +121,7 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
     // Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
     // those polls had to wait.
     let is_latency_unknown = since.readings == 0 && since.waited_ms == 0 && baseline.readings == 0;
+    // The access log is the other source of latency: `timed` counts the answers with a duration.
     let has_logged_times = node
         .routes
         .is_some_and(|routes| routes.all.since(routes.node_time(node.changed_at)).timed > 0);

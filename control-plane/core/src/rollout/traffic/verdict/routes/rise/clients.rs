@@ -42,10 +42,13 @@ impl Evidence<'_> {
         let lowest_before = self.find_lowest_former_success_share();
         match self.symptom {
             Symptom::ServerErrors | Symptom::Slow { .. } => {
-                !since.exceeds(lowest_before, DRASTIC, Significance::Weak)
+                let have_successes_risen_sharply =
+                    since.exceeds(lowest_before, DRASTIC, Significance::Weak);
+                !have_successes_risen_sharply
             }
             Symptom::Rejections => {
-                lowest_before.total == 0 || since.ratio() < lowest_before.ratio()
+                let had_no_answers = lowest_before.total == 0;
+                had_no_answers || since.ratio() < lowest_before.ratio()
             }
             Symptom::Admissions => {
                 since.ratio() > success_share(self.before.counts).ratio()
@@ -101,6 +104,8 @@ impl Evidence<'_> {
             .iter()
             .filter(|span| !past::was_reverted(node, span, self.change.reverted))
             .any(|span| span.last <= changed_at && span.counts.successes > 0);
+        // A route that worked earlier was broken, not closed. So was one on a node where no route
+        // had successes.
         has_ever_admitted || !self.has_admitted_lately(Subject::Total)
     }
 
@@ -108,7 +113,9 @@ impl Evidence<'_> {
     fn have_denials_replaced_successes(&self) -> bool {
         // Both lists are newest first, and `past` ends where the denials began.
         let before_denials = Stretch::sum(&self.whole_past[self.past.len()..]);
-        let were_most_denied = self.share(self.before.counts).ratio() <= DRASTIC;
+        // The symptom is `Admissions` here, so its share is that of the answers without a denial.
+        let admitted_share = self.share(self.before.counts);
+        let were_most_denied = admitted_share.ratio() <= DRASTIC;
         let had_successes_collapsed =
             self.before.successes_per_ms() < DRASTIC * before_denials.successes_per_ms();
         were_most_denied && had_successes_collapsed
@@ -134,7 +141,8 @@ impl Evidence<'_> {
             })
             .map(|span| span.counts)
             .sum();
-        // In the last wave, the peers have the new release too.
+        // Only a lack of successes on the peers is evidence. Their successes prove nothing, because
+        // in the last wave they have the new release too.
         let do_peers_deny_all =
             on_peers.answers() >= newer.answers().min(STRAY_ONE_IN) && on_peers.successes == 0;
         let has_successes = u64::from(newer.successes) * STRAY_ONE_IN > newer.answers();

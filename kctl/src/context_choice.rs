@@ -73,6 +73,7 @@ fn load_stored_context(global: &Global) -> Result<Context, Fault> {
         endpoints: vec![DEFAULT_ENDPOINT.into()],
         ..Context::default()
     };
+    // The default file may be missing, but a file that the user has named must exist.
     if let Some(path) = std::env::var_os("KCTL_CONFIG")
         .map(PathBuf::from)
         .filter(|path| !path.exists())

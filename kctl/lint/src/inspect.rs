@@ -68,6 +68,7 @@ impl Inspection {
 /// # Errors
 /// Those of starting a process.
 pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
+    // A Go plugin is inspected through a Lua handler and schema that are made from its description.
     if let Some(lua) = go_plugin::as_lua(loaded) {
         return inspect(&lua);
     }
@@ -93,7 +94,8 @@ fn inspect_for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result
     Ok(run_and_parse(&Job::Inspect(job), &files)?.unwrap_or_else(Inspection::failed))
 }
 
-/// The description that the child sends, or why there is none.
+/// Runs the child and returns its description. The outer error means that the child could not run,
+/// and the inner one says why it described nothing.
 pub(super) fn run_and_parse<T: DeserializeOwned>(
     job: &Job,
     files: &[&[u8]],

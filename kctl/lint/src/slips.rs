@@ -71,12 +71,14 @@ pub fn find(
         let file = header.key.as_str();
         let can_parse = facts.valid_files.contains(file) && source.len() <= MAX_FILE_BYTES;
         if can_parse && (is_own(file) || is_used(file)) {
-            let result = program.nodes.len();
+            // The first node of a file stands for the value that the file returns.
+            let first_node = program.nodes.len();
             match add_file(&mut program, file, source) {
                 Syntax::Understood => {
-                    modules.insert(module_name(file), result);
+                    modules.insert(module_name(file), first_node);
                 }
-                Syntax::Guessed => program.nodes.truncate(result),
+                // The scopes of its variables may be wrong, so drop the whole file.
+                Syntax::Guessed => program.nodes.truncate(first_node),
             }
         }
     }
@@ -151,6 +153,7 @@ fn check_phase<'a>(
 
 /// Whether the plugin itself may call this function of its handler.
 fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool {
+    // An expression without known values may be anything, including the handler.
     let may_be_handler =
         |table: NodeId| flow.values(table).is_empty() || flow.find_handler(table).is_some();
     program.nodes.iter().any(|node| match node.kind {
@@ -196,7 +199,8 @@ fn check_member<'a>(
                     format!("the schema has no field {path}.{name}; did you mean {meant}?");
                 slip = Some((Code::FIELD_MISSPELT, message));
             }
-            // As in `conf.redis or {}`.
+            // A literal table without computed keys surely lacks the member, so the other values
+            // decide. An example is the fallback in `conf.redis or {}`.
             Value::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => {}
             _ => return None,
         }

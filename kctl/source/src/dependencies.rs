@@ -329,12 +329,14 @@ impl FetchedSources {
 
         let command_names_rocks = !self.new_lock.requested.is_empty();
         if self.catalog.servers.is_chosen_by_user() || command_names_rocks {
+            // An unreadable dependency also leads to `resolve`, which reports it.
             if requirements.is_empty() && input.parse_error.is_none() {
                 return Ok(SolverDecision::NothingToResolve);
             }
             return Ok(SolverDecision::Run);
         }
 
+        // The installed plugins are not known yet; only `resolve` asks for them.
         let provided = self.collect_provided(kongs, &[], input);
         let missing: BTreeSet<String> = requirements
             .into_iter()

@@ -72,6 +72,7 @@ impl Request {
             self.references.push((reference, Vec::new()));
             return;
         };
+        // An empty list stands for `options.choice`, which adding to it would lose.
         let same_source = self
             .references
             .iter_mut()

@@ -89,6 +89,7 @@ fn table(groups: &[GroupView]) -> Table {
             group.windows.join("; ")
         };
         let nodes = match group.expected_nodes {
+            // No number is expected.
             0 => group.nodes.to_string(),
             expected if expected == group.nodes => format!("{expected} as expected"),
             expected => format!("✖ {} of {expected}", group.nodes),

@@ -29,6 +29,7 @@ pub struct Request {
     pub conf: Option<PathBuf>,
     pub prefix: Option<PathBuf>,
     pub effect: Effect,
+    /// The command installs or removes plugins, or would do so without `--dry-run`.
     pub changes_plugins: bool,
     /// kctl compares the traffic before and after the change.
     pub is_watched: bool,
@@ -92,6 +93,7 @@ impl Request {
         }
 
         let is_undo = verb == "undo";
+        // `kctl node …` only adopts or repairs what exists, so it needs no traffic to compare with.
         let is_watched = effect == Effect::Changes
             && noun != "node"
             && !is_undo

@@ -76,7 +76,8 @@ pub(super) fn describe_result(step: &StepView) -> String {
     }
 }
 
-/// The user needs the traffic figures to decide whether a paused operation continues.
+/// Returns the traffic table of a paused operation, once per step. The user needs its figures to
+/// decide whether to continue.
 pub(super) fn take_traffic_table(
     view: &OperationView,
     step_key: &str,

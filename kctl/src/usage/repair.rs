@@ -38,6 +38,7 @@ fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
         ErrorKind::DisplayHelp => return Some((fit, line)),
         ErrorKind::MissingRequiredArgument => return Some((Fit::Incomplete, line)),
         _ if edits == MAX_EDITS => return None,
+        // clap's answers to `--version 1.2` and to `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => vec![move_version(command, &line)?],
         ErrorKind::UnknownArgument => replace_argument(command, &line, &find_rejected(&error)?)?,
         _ => return None,
@@ -72,6 +73,7 @@ fn move_version(command: &Command, line: &Line) -> Option<Line> {
         None => moved.rest.remove(at),
     };
     match moved.rest.first_mut().filter(|arg| !arg.starts_with('-')) {
+        // A local source has no versions to choose from, so the version can only label it.
         Some(path) if path.starts_with(['.', '/']) => {
             moved.rest.extend(["--as-version".to_owned(), version]);
         }
@@ -93,11 +95,13 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
         if attached == Some("false") {
             return None;
         }
+        // kctl's switches take no value, so `=true` is dropped.
         (
             translate_option(rejected),
             attached.filter(|value| *value != "true"),
         )
     } else {
+        // An unexpected operand may be the value of an option, such as 2 for `--to 2`.
         (OPERAND_OPTIONS.to_vec(), Some(rejected))
     };
 

@@ -89,6 +89,8 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
         }
     }
 
+    // The verdict is complete, so the parent does not blame the plugin for a later crash. Only
+    // warnings about *slips*, such as misspelt names, follow.
     sink(ChildMessage::Judged);
     if let Some(Ok(facts)) = vm.facts.as_ref().map(read_facts) {
         for finding in slips::find(job, &files, &sources, &facts, &has_run) {
@@ -344,10 +346,10 @@ fn add_reporting(
     )?;
 
     // The original `pcall`, taken before boot.lua replaces it.
-    let guarded = lua
+    let original_pcall = lua
         .load("local pcall = pcall return function(...) return pcall(...) end")
         .eval::<Function>()?;
-    host.set("guarded", guarded)
+    host.set("guarded", original_pcall)
 }
 
 /// Creates a Lua function that turns its arguments into a message, and sends that.

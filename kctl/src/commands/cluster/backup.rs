@@ -48,6 +48,7 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     }
 
     let target = Target::of(path).map_err(|e| write_error(path, e))?;
+    // A stream is a device or a pipe. A rename would destroy it, so it gets a copy instead.
     let temporary = match &target {
         Target::File(file) => file::create_temp_beside(file, 0o600),
         Target::Stream => tempfile::NamedTempFile::new(),

@@ -32,6 +32,7 @@ pub async fn confirm_and_apply(
     // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
     // compares by itself, and merges the request with what changes in the meantime.
     let is_reviewed = !flow.yes || flow.dry_run || fingerprint.is_some();
+    // Stays empty without a review, which turns the leader's check off.
     let mut approved_fingerprint = String::new();
     if is_reviewed {
         let comparison = compare_for_change(ctx, &request, watch).await?;
@@ -76,7 +77,8 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     }
     confirmation::ensure_terminal("changing plugin configurations")?;
     eprint!("{}", report.render());
-    confirmation::require_typed_word("yes", "yes")
+    let word_in_prompt = "yes";
+    confirmation::require_typed_word(word_in_prompt, "yes")
 }
 
 /// Like [`compare`], but without warnings about a check that is turned off.

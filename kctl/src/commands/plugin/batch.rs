@@ -19,6 +19,8 @@ use crate::fail::Outcome;
 use crate::output::{is_many, prefix_lines};
 use crate::progress::{self, verdict};
 
+const NO_NOTE: &str = "";
+
 /// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
 /// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
 ///
@@ -71,7 +73,7 @@ pub async fn finish(
                 results.extend(
                     unchanged_plugins
                         .iter()
-                        .map(|plugin| describe_success(plugin, None, "")),
+                        .map(|plugin| describe_success(plugin, None, NO_NOTE)),
                 );
             }
 
@@ -84,6 +86,7 @@ pub async fn finish(
                     successes.push((view, notes_by_id.get(&view.id).copied().unwrap_or_default()));
                 }
             }
+            // A success that left nodes out needs its own line, so it rules out the summary.
             if is_many(successes.len()) && successes.iter().all(|(view, _)| !view.partial) {
                 results.push(describe_many(&successes));
             } else {
@@ -131,7 +134,7 @@ fn print_plan(
             let mut text = String::new();
             for (plugin, part) in plugins.iter().zip(&accepted.operations) {
                 let Some(view) = &part.operation else {
-                    text += &describe_success(plugin, None, "");
+                    text += &describe_success(plugin, None, NO_NOTE);
                     continue;
                 };
                 if let Some(preview) = &part.preview {

@@ -190,6 +190,7 @@ async fn collect_source_warnings(
         .into_iter()
         .filter(|view| !view.is_rehearsal_only())
         .find(|view| view.group == *group && view.plugins.contains(name));
+    // If the newest rollout of another release has failed, the group still runs the older one.
     if let Some(failed) =
         newest.filter(|view| view.phase != Phase::Succeeded && view.digest != source.digest)
     {

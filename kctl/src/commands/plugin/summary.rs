@@ -41,23 +41,24 @@ pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) 
 
 /// The result of many installs.
 pub fn describe_installs(installs: &[Success<'_>]) -> String {
-    let reaches = installs.iter().map(|(view, _)| {
+    let releases_with_node_counts = installs.iter().map(|(view, _)| {
         (
             count_loaded_nodes(view),
             format!("{} {}", view.plugins.join(" "), view.version),
         )
     });
-    let lines = group_by_key(reaches)
-        .into_iter()
-        .map(|((loaded, all), releases)| {
-            format!(
-                "{} {} loaded on {loaded}/{}: {}.",
-                plural::count(releases.len(), "plugin"),
-                plural::verb(releases.len(), "are"),
-                plural::count(all, "node"),
-                join_names(&releases)
-            )
-        });
+    let lines =
+        group_by_key(releases_with_node_counts)
+            .into_iter()
+            .map(|((loaded, all), releases)| {
+                format!(
+                    "{} {} loaded on {loaded}/{}: {}.",
+                    plural::count(releases.len(), "plugin"),
+                    plural::verb(releases.len(), "are"),
+                    plural::count(all, "node"),
+                    join_names(&releases)
+                )
+            });
     prefix_lines("✔ ", lines) + &describe_details(installs)
 }
 
@@ -101,6 +102,7 @@ fn split_clauses(sentence: &str) -> impl Iterator<Item = &str> {
 fn advise(view: &OperationView, note: &str) -> Option<String> {
     let is_removal = view.kind == OperationKind::Remove;
     let is_missing_on_some_nodes = view.partial && !is_removal;
+    // It is not safe to use the plugin yet, so give no advice on using it.
     if is_missing_on_some_nodes {
         return None;
     }
@@ -127,7 +129,8 @@ fn count_loaded_nodes(view: &OperationView) -> (usize, usize) {
         .map(|entry| &entry.node)
         .filter(|node| all.contains(node))
         .collect();
-    // An operation that ended long ago only counts the nodes on which nothing went wrong.
+    // An old operation no longer lists the nodes on which nothing went wrong. `forgotten` is their
+    // number.
     let forgotten: usize = view
         .steps_of(StepKind::Enable)
         .filter(|step| step.phase == StepPhase::Done)

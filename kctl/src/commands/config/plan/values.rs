@@ -67,6 +67,7 @@ impl Schemas {
         let InstallOptions { lint, request, .. } = &changes.options;
         let kong: KnownKong = match lint.kong {
             Some(kong) => kong.into(),
+            // The group's oldest Kong. The list is never empty.
             None => find_kongs_to_lint_for(ctx, &request.group).await?.remove(0),
         };
 
@@ -187,6 +188,7 @@ impl Schemas {
 
 /// Whether the install is an upgrade that leaves these files as they are.
 fn changes_none_of(install: &Install, files: &[String]) -> bool {
+    // An empty list proves nothing: for example, a first install lists no changed files.
     let is_change_known = !files.is_empty() && !install.files.is_empty();
     is_change_known && install.files.iter().all(|file| !files.contains(&file.path))
 }
@@ -389,6 +391,7 @@ fn list_rejections(
         });
     }
 
+    // Values may vanish only if the user asks for it, through the files or by going back.
     let may_drop_values = config.requested || install.is_downgrade();
     if !may_drop_values {
         rejections.extend(config.dropped.iter().map(|field| Rejection {

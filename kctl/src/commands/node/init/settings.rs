@@ -77,7 +77,8 @@ impl NodeOptions {
 
     pub async fn generate_config(&self, token: &str) -> Outcome<NodeSettings> {
         let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
-        let defaults = parse("")?;
+        let empty_file = "";
+        let defaults = parse(empty_file)?;
         let kong = discovery::find_kong(&self.kong).await?;
 
         let name = match find_accepted_name(&defaults.state_dir) {
@@ -101,8 +102,9 @@ impl NodeOptions {
         } else {
             NodeKind::Permanent(&name)
         };
-        let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
-        if self.ephemeral && local.is_some() {
+        // Set if `kctl … --local` has installed plugins on this Kong, without a cluster.
+        let local_lua_dir = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
+        if self.ephemeral && local_lua_dir.is_some() {
             let message = "this Kong has plugins from --local, \
                 and an ephemeral node drops all that its group lacks";
             let hint =
@@ -113,7 +115,7 @@ impl NodeOptions {
             kind,
             self.group.as_ref().unwrap_or(&defaults.group),
             &kong,
-            local.as_ref(),
+            local_lua_dir.as_ref(),
         );
         Ok(NodeSettings {
             config: parse(&text)?,

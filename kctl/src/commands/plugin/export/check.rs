@@ -54,6 +54,7 @@ pub fn check_releases(
             let Some(module) = &finding.missing_module else {
                 continue;
             };
+            // With `--policy`, the user has set this rule's level, and the linter has applied it.
             let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
             let may_be_present =
                 image_has_libraries || is_exported(module) || image.find_module(module).is_some();
@@ -106,6 +107,7 @@ pub fn check_no_conflicts(releases: &[Release]) -> Outcome {
             .hint("leave one of them out")
             .into());
     }
+    // An export has no cluster, and so no installed plugins to clash with.
     install::ensure_no_clash(&packages, &[])?;
     Ok(())
 }
@@ -178,10 +180,11 @@ impl LocalKong {
             Preflight::Parse
         };
         // kong.conf lists the plugins already, so the preflight has none to add.
+        let no_config_checks = Default::default();
         let check = self
             .kong
             .adapter
-            .preflight(&WantedPlugins::default(), preflight, &Default::default())
+            .preflight(&WantedPlugins::default(), preflight, &no_config_checks)
             .await
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 

@@ -275,6 +275,7 @@ impl Agent {
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
             proof_holds: proof_failure.is_none(),
+            // A restart by the agent that left Kong down needs a rollback too.
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             takeovers: record.takeovers.clone(),
@@ -296,7 +297,7 @@ impl Agent {
             hook_failure: self.balancer.failure(),
             repairs_stopped: None,
         };
-        // These two fields are computed from the others.
+        // These two fields are computed from the others, and have only placeholders above.
         observed.repairs_stopped = repairs.update(
             record.spec.as_ref(),
             &observed,
@@ -396,6 +397,7 @@ impl Agent {
                     Some((std::slice::from_ref(&plugin), StepWord::Purging)),
                 );
                 let plugin_spec = spec.and_then(|spec| spec.plugins.get(&plugin));
+                // A plugin that the spec does not name has no grant; its retries use the default.
                 let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
                 let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
                 if let Err(failure) = self.delete(&plugin, &placement, enabled, observed).await {
@@ -495,6 +497,7 @@ impl Agent {
         // Delete the link directories that link to the files first, so that no dangling link
         // remains.
         self.delete_idle_link_dirs(observed).await?;
+        // Other plugins may `require` these modules, and no other release will provide them.
         if enabled.is_none() && self.packages.removal_affects_shared_tree(plugin, placement) {
             self.ensure_files_not_required(plugin, placement, observed)
                 .await?;

@@ -160,6 +160,7 @@ impl Ledger {
     pub fn start(mut self, node: &NodeId) -> Self {
         self.record.node = Some(node.clone());
         self.record.restart();
+        // The previous run may have used any reserved number, so continue after all of them.
         self.last_link_dir_number = self.record.reserved_link_dirs;
         self.write("ledger.start");
         self

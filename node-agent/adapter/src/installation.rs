@@ -65,7 +65,7 @@ impl Kong {
     pub(crate) fn read_prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
         if dialect.prepared_file.is_none() {
-            // nginx reads the node's own file.
+            // Kong before 0.9 prepares no settings: a reload reads the node's own file.
             return KongEnv::from_legacy_conf(&self.read_conf()?, self.prefix(), dialect);
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
@@ -97,7 +97,8 @@ impl Kong {
             self.installation.identity(&self.config, tree),
         );
         let user = cli.identity.rights.user;
-        if agent_user != 0 && agent_user != user {
+        let is_agent_root = agent_user == 0;
+        if !is_agent_root && agent_user != user {
             let message = format!(
                 "the Kong in {} belongs to user {user}, and the agent runs as {agent_user}; \
                  run the agent as that user or as root",

@@ -147,7 +147,8 @@ impl KongYml {
         let old_names = BTreeSet::from_iter(self.listed_names().unwrap_or_default());
         let new_names = BTreeSet::from_iter(edited.listed_names().unwrap_or_default());
         let kept_names = &old_names - &change.remove;
-        let has_names = new_names == &kept_names | &change.add;
+        let wanted_names = &kept_names | &change.add;
+        let has_names = new_names == wanted_names;
         let has_lua_path = edited.link_dir(managed_path) == change.link_dir
             && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
         let keeps_the_rest = edited.other_settings() == self.other_settings();
@@ -169,6 +170,8 @@ impl KongYml {
 
     /// Returns the text with the names of `change` added to and removed from the list of plugins.
     fn with_names(&self, change: &ConfChange) -> Result<String, Failure> {
+        // Return before reading the list: an edit of the Lua path alone works even with an invalid
+        // one.
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
         }

@@ -207,8 +207,8 @@ pub type RouteSets = BTreeMap<String, Result<Arc<RouteSet>, String>>;
 pub struct UncaughtError {
     /// The process that logged it.
     pub pid: i32,
-    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no
-    /// stack.
+    /// Empty if a timer of Kong 3 fails outside the files of any plugin. Kong logs no stack trace
+    /// then, so the plugin is unknown.
     pub plugin: String,
     /// Empty if Lua named no file.
     pub file: String,

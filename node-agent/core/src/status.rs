@@ -30,6 +30,7 @@ pub fn compose(
         kong: observed.kong.facts.clone(),
         shipped: observed.kong.shipped.clone(),
         found: observed.found.clone(),
+        // After a failed hook the node may be out of its load balancer, so that counts too.
         drained: observed.drain_state != DrainState::In,
         conditions: node_conditions(observed, attempts, current_step.is_none()),
         ..NodeStatus::default()
@@ -75,7 +76,8 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
     // Check Kong only between actions. In the middle of a change, its lists of plugins differ.
     if is_idle {
         for condition in conditions::check_kong(&observed.kong) {
-            if conditions.iter().all(|other| other.code != condition.code) {
+            let is_new_code = conditions.iter().all(|other| other.code != condition.code);
+            if is_new_code {
                 conditions.push(condition);
             }
         }
@@ -153,6 +155,7 @@ fn describe_drift(observed: &NodeObservation) -> Vec<Failure> {
     for (plugin, placements) in &observed.damaged {
         for placement in placements {
             let remedy = match placement.method {
+                // With this method, the files are the user's.
                 Method::Path { .. } => "kctl does not change them",
                 _ => remedy,
             };

@@ -85,7 +85,7 @@ pub enum Repair {
     },
     /// Replace or delete lines of kong.conf.
     Lines(Vec<LineEdit>),
-    /// Load kong.conf without editing it: prepare, reload, prove.
+    /// Load kong.conf without editing it: prepare, reload, and verify the new workers.
     Load,
     /// Make files readable, and directories readable and traversable, for all users.
     Readable(Vec<PathBuf>),

@@ -90,6 +90,7 @@ fn record_error(messages: &mut LogMessages, error: LoggedError) {
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.
 fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
+    // If the log shows no load, the range below is empty.
     let last_load = entries
         .iter()
         .rposition(error_log::starts_workers)

@@ -39,6 +39,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.as_file()
         .set_permissions(Permissions::from_mode(0o644))?;
+    // There is no result to check: a failed sync ends the process.
     durable::sync(file.as_file());
     file.persist(path).map_err(|e| e.error)?;
     durable::sync_directory(parent)
@@ -92,6 +93,7 @@ pub fn prune(from: &Path, top: &Path) {
         .ancestors()
         .take_while(|d| d.starts_with(top) && *d != top)
     {
+        // A directory that is gone already may still have an empty parent.
         if fs::remove_dir(directory).is_err() && directory.exists() {
             return;
         }

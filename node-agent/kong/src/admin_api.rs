@@ -180,6 +180,7 @@ impl AdminApi {
     pub async fn readiness(&self) -> Result<Readiness, Failure> {
         let (status, body) = self.request(Method::GET, "/status/ready").await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        // An unreachable database is reported as an outage, and not as a Kong that is not ready.
         if let Some(database) = &self.database
             && answer["message"] == phrases::NOT_READY_WITHOUT_DATABASE
         {

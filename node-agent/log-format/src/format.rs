@@ -128,6 +128,7 @@ impl Format {
 
         let (method, target) = match (self.target_source, get(Slot::Target)) {
             (TargetSource::RequestLine, request) => request.and_then(split_request_line).unzip(),
+            // The line describes nginx's internal redirect, and not the client's request.
             (TargetSource::DecodedPath, Some(ERROR_PAGE)) => (None, None),
             (_, target) => (get(Slot::Method), target),
         };

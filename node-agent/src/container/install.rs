@@ -50,6 +50,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     let args = match command(daemon).try_get_matches_from(args) {
         Ok(args) => args,
         Err(usage) => {
+            // clap also reports `--help` as an error, which goes to stdout and is a success.
             let _closed = usage.print();
             return ExitCode::from(if usage.use_stderr() { EX_USAGE } else { 0 });
         }

@@ -100,6 +100,7 @@ fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {
 /// Chooses the pause after a round.
 fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) -> Duration {
     let has_late_data_planes = !report.late.is_empty();
+    // `scans` counts the comparisons for this task, and `pending` the differences to write.
     let is_first_write_unverified = report.scans == 1 && report.pending > 0;
     match outcome {
         // The next round verifies the write, and a person waits for that.

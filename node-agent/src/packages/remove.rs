@@ -86,6 +86,8 @@ impl Packages {
         let dir = self.staged_dir(plugin, placement);
         let root = self.staged_root(plugin, placement);
         let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
+        // If the copy is unreadable, any file that LuaRocks leaves behind counts as foreign, and
+        // stays.
         let (files, extras) = hashes
             .map(|(_, files, extras)| (files, extras))
             .unwrap_or_default();

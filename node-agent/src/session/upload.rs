@@ -82,7 +82,9 @@ async fn send_artifact(
     package: &Package,
     artifact: &Blob,
 ) -> Result<(), Fault> {
-    let header = tokio_stream::once(upload::header(package, artifact.size(), ""));
+    let no_signature = "";
+    let header = tokio_stream::once(upload::header(package, artifact.size(), no_signature));
+    // A read error ends the stream early, so the leader rejects the upload as incomplete.
     let chunks = artifact.pieces().map_while(Result::ok).map(upload::chunk);
     let messages: BoxStream<'static, _> = Box::pin(header.chain(chunks));
     // Without the box, the compiler cannot tell that this future is `Send`.

@@ -171,6 +171,7 @@ impl Kong {
         let Some(api) = api else {
             return Ok(Summary::default());
         };
+        // Values that a user has set come before defaults.
         all_losses.sort_by_key(|(_, loss)| loss.is_default);
 
         let mut lines = Vec::new();

@@ -127,6 +127,7 @@ impl Kong {
         self.set_up_servers(wanted).await?;
         for server in self.choose_servers(wanted) {
             let start = move || {
+                // A server that runs from other files than the release's must stop, to start anew.
                 let runs_wrong_files = server
                     .prove()
                     .is_err_and(|failure| failure.code == Code::FILES_CHANGED);

@@ -58,6 +58,7 @@ impl Kong {
         {
             return;
         }
+        // An observation cannot fail, so after an error it names no data planes.
         let mut planes = self.data_planes().await.unwrap_or_default();
         planes.retain(|plane| !plane.is_connected() || plane.incompatible.is_some());
         // Keep those that were heard from most recently.
@@ -72,6 +73,7 @@ impl Kong {
 fn to_lost_plane(plane: DataPlane) -> LostPlane {
     LostPlane {
         recent: plane.silent_for < RECENT,
+        // The field is only for connected data planes; `None` reports this one as disconnected.
         incompatible: if plane.is_connected() {
             plane.incompatible
         } else {

@@ -29,7 +29,8 @@ pub(super) struct SeenProcess {
 }
 
 impl SeenProcess {
-    /// A worker need not be the oldest one any more: an older one may have taken longer to start.
+    /// Whether the process is still the master or a serving worker. It need not be the oldest
+    /// worker any more, because an older one may have taken longer to start.
     pub fn is_in_service(self, tree: &ProcessTree) -> bool {
         self.id == tree.master || tree.serving().any(|worker| worker == self.id)
     }

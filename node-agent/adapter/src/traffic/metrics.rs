@@ -68,6 +68,7 @@ struct Window {
 impl Metrics {
     /// Notes requests that another source has counted.
     pub fn record_requests(&mut self, requests: u64) {
+        // Requests from before the first scrape have no answers in the metrics to compare with.
         if self.previous.is_some() {
             self.window.requests += requests;
         }
@@ -154,7 +155,8 @@ impl Metrics {
         }
         self.window = Window::default();
         let may_be_health_checks = requests * 1_000 < MIN_RATE * ms;
-        // Between one third and two thirds, the coverage stays as it is.
+        // If the metrics have answers for between one third and two thirds of the requests, the
+        // coverage does not change.
         if 3 * answers >= 2 * requests {
             self.coverage = Coverage::Most;
         } else if 3 * answers < requests && !may_be_health_checks {

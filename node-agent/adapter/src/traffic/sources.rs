@@ -101,6 +101,7 @@ impl Sources {
         let buffering = log.as_ref().map(|log| log.buffering).unwrap_or_default();
         match (&self.log, &log) {
             (Ok(former), Ok(log)) if former.name == log.name => {
+                // Old workers still write to this log with their former buffering.
                 self.buffering = self.buffering.max(buffering);
                 if former.format_name != log.format_name {
                     self.silence = Silence::default();
@@ -168,10 +169,12 @@ impl Sources {
         let tally = Tally {
             counted: inputs.counted.unwrap_or_default(),
             logged: inputs.lines.responses,
+            // Lines of TCP and UDP sessions are unreadable too, but are no HTTP requests.
             unreadable: inputs.lines.unreadable - inputs.lines.session_count,
             in_flight: sample.least_in_flight,
         };
         self.silence.has_had_lines |= tally.logged > 0;
+        // Look for silence only if the log's settings do not explain missing lines already.
         if log.describe_status_gap().is_none() {
             self.silence.record(tally, log, witness, now);
         }
@@ -280,7 +283,8 @@ impl Sources {
             sample.counts += self.sum_statuses(&scraped);
         } else {
             sample.counts += self.sum_statuses(&logged);
-            // Probes are in no batch. They count as in `count_requests`.
+            // Probes are in no batch. Add their statuses only where `count_requests` has kept their
+            // requests.
             if !self.is_buffered() {
                 sample.counts += Counts {
                     requests: 0,
@@ -402,6 +406,7 @@ impl Sources {
                 .is_none_or(|period| self.reloads.is_after_latest(period))
         });
         Counts {
+            // `count_requests` has counted them already.
             requests: 0,
             ..present.map(|batch| Counts::from(batch.counts)).sum()
         }

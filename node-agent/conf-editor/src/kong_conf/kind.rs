@@ -48,7 +48,8 @@ impl WrongFileKind {
 }
 
 fn detect_utf16(text: &[u8]) -> Option<&'static str> {
-    if text.starts_with(&[0xff, 0xfe]) || text.starts_with(&[0xfe, 0xff]) {
+    let has_byte_order_mark = text.starts_with(&[0xff, 0xfe]) || text.starts_with(&[0xfe, 0xff]);
+    if has_byte_order_mark {
         return Some("UTF-16");
     }
     // Each character of ASCII has a zero on the same side. Zeros on both sides are a damaged file.
@@ -98,10 +99,9 @@ fn is_nginx(text: &[u8]) -> bool {
 /// `key = value`, also with the colon that some write instead.
 fn is_setting(line: &str) -> bool {
     let rest = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-');
+    let has_key = rest.len() < line.len();
     // `location = /status {` is nginx's.
-    rest.len() < line.len()
-        && rest.trim_start().starts_with(['=', ':'])
-        && !line.starts_with("location ")
+    has_key && rest.trim_start().starts_with(['=', ':']) && !line.starts_with("location ")
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub fn advise_new_path(facts: &Facts, path: &str) -> String {
 fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
     let path = lua_path(facts);
     // The real path is in a vault, which the doctor does not read.
-    if path.contains("{vault://") {
+    if is_in_vault(path) {
         return None;
     }
     let (entry, mistake) = path
@@ -62,13 +62,17 @@ fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
 
 /// The Lua path with its malformed entries corrected.
 pub fn correct_path(path: &str) -> String {
-    if path.contains("{vault://") {
+    if is_in_vault(path) {
         return path.to_owned();
     }
     path.split(';')
         .map(correct_entry)
         .collect::<Vec<_>>()
         .join(";")
+}
+
+fn is_in_vault(path: &str) -> bool {
+    path.contains("{vault://")
 }
 
 fn correct_entry(entry: &str) -> String {

@@ -322,7 +322,9 @@ impl KongEnv {
     pub fn push_time(&self) -> Duration {
         let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
             + self.seconds("db_update_propagation", 0.0);
-        Duration::from_secs_f64((seconds + 1.0).clamp(1.0, 3600.0))
+        const MARGIN_SECONDS: f64 = 1.0;
+        const MAX_SECONDS: f64 = 3600.0;
+        Duration::from_secs_f64((seconds + MARGIN_SECONDS).clamp(MARGIN_SECONDS, MAX_SECONDS))
     }
 
     /// Number of workers, when it is written as a number.
@@ -403,6 +405,7 @@ impl KongEnv {
     /// Whether the files that the settings name, such as certificates, are as Kong found them when
     /// it prepared `prefix`.
     pub fn has_same_files(&self, prefix: &Path) -> bool {
+        // Prefer Kong's own spelling of the prefix, which the paths in this file begin with.
         let prefix = self.get("prefix").map_or(prefix, Path::new);
         self.values
             .iter()
@@ -446,6 +449,7 @@ impl KongEnv {
 
 /// Whether a path in this setting may be one that `kong prepare` reads.
 fn may_name_input_file(key: &str) -> bool {
+    // The exceptions are Kong's own output, search paths, and commands.
     !["_log", "_logs", "kong_env", "lua_package_", "_cmd"]
         .iter()
         .any(|part| key.contains(part))

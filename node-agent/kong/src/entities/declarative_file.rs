@@ -128,7 +128,8 @@ impl DeclarativeFile {
         let backup = self
             .target
             .sibling(format!("{}.before-kctl", self.target.name().display()));
-        if backup.metadata().is_ok() {
+        let has_backup = backup.metadata().is_ok();
+        if has_backup {
             return Ok(());
         }
         // The copy has the same mode, because the file can have keys in it.

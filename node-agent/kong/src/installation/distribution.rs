@@ -76,6 +76,7 @@ async fn run_query_plugin(
         &format!("kong/plugins/{PLUGIN}/handler.lua"),
         QUERY_SCRIPT.as_bytes(),
     )?;
+    // The entry of the Lua path that finds these two files, which lie beside the prefix.
     let plugin_template = scratch
         .prefix()
         .with_file_name("?.lua")
@@ -83,7 +84,7 @@ async fn run_query_plugin(
         .into_owned();
     let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {plugin_template}\n");
 
-    // The node's settings would replace those of the question.
+    // The node's `KONG_*` variables would override `conf`. Only Kong Enterprise's licence stays.
     let mut cli = cli.clone();
     cli.variables
         .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));

@@ -179,6 +179,7 @@ impl<'a> Entry<'a> {
         let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
         let (file, line) = source.split_once(':')?;
+        // The function is optional. If the part before `(): ` has a space, it belongs to the text.
         let (function, text) = rest
             .split_once("(): ")
             .filter(|(name, _)| !name.contains(' '))

@@ -62,6 +62,7 @@ pub fn is_mounted_at(group: &ProcessCGroup, mount: &MountInfo) -> bool {
         None => mount.super_options.contains_key(controller),
     };
     match mount.fs_type.as_str() {
+        // `/proc/PID/cgroup` names no controllers for the hierarchy of v2.
         "cgroup2" => group.controllers.is_empty(),
         "cgroup" => group.controllers.iter().any(is_mount_option),
         _ => false,

@@ -37,6 +37,7 @@ impl PrivateDirectory {
     /// Lets these users enter, and no others. A file system without access control lists admits the
     /// group of the first.
     pub fn admit(&self, users: &[Rights]) -> io::Result<()> {
+        // The agent's own user owns the directory, and needs no entry.
         let others: Vec<&Rights> = users.iter().filter(|rights| rights.drops_root()).collect();
         let Some(first) = others.first() else {
             return Ok(());
@@ -68,6 +69,7 @@ impl PrivateDirectory {
     pub fn write(&self, name: &str, text: &[u8], reader: &Rights) -> io::Result<PathBuf> {
         let path = self.path().join(name);
         path.parent().map_or(Ok(()), make_directories)?;
+        // `create_new` fails on a file from an earlier call.
         let _usually_absent = fs::remove_file(&path);
         let mut file = File::options()
             .write(true)

@@ -252,6 +252,7 @@ impl Settings {
 
         let unserved = self.find_unserved_plugins(servers);
         let mut plugins = BTreeSet::from_iter(self.plugins.clone());
+        // Kong starts sooner if it loads only the bundled plugins in use. `None` keeps them all.
         if let Some(plugins_in_use) = plugins_in_use
             && plugins.remove("bundled")
         {
@@ -266,6 +267,7 @@ impl Settings {
 
     /// The listed plugins that need a plugin server, but are not those of `servers`.
     pub fn find_unserved_plugins(&self, servers: &[PluginServer]) -> Vec<String> {
+        // On a node without plugin servers, all plugins are in Lua.
         let lua_plugins = self.lua_plugins.as_ref().unwrap_or(&self.plugins);
         let mut unserved = self.plugins.clone();
         unserved.retain(|name| {

@@ -37,6 +37,7 @@ impl Noise {
                 .iter()
                 .map(|series| take_bypasses(series, plugin))
                 .collect();
+            // Learn from both views apart, because turning a plugin off changes answers on purpose.
             for series_by_run in [as_sent, bypassed] {
                 noise.learn_outcomes(&series_by_run, plugin);
                 noise.learn_details(&series_by_run.concat(), plugin);
@@ -101,7 +102,8 @@ impl Noise {
 }
 
 /// Replaces each exchange that another plugin has answered with its *bypass*: the same request with
-/// that plugin turned off.
+/// that plugin turned off. Drops such an exchange if the run ended before its bypass, and keeps all
+/// others unchanged.
 fn take_bypasses<'a>(series: &[&'a Exchange], tested_plugin: &str) -> Series<'a> {
     series
         .iter()

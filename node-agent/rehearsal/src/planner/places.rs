@@ -53,6 +53,7 @@ pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place
             spares.push(place);
         }
     }
+    // Keep the places first where no other plugin rejects a request without credentials.
     places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.area));
     places.truncate(MAX_SAMPLES);
     places.extend(spares);

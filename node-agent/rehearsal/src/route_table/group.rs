@@ -72,6 +72,7 @@ impl Group {
     }
 
     pub fn has_hosts(&self) -> bool {
+        // The first test follows from the second, but spares most groups a read of `url_tests`.
         !self.tests_only_prefix && !self.url_tests.hosts.is_empty()
     }
 
@@ -90,6 +91,7 @@ impl Group {
         };
         match request.host {
             Some(host) if self.has_hosts() => self.url_tests.hosts.visit_matching(host, add),
+            // The log or the routes name no host, so the host rules out no route.
             _ => add(self.all_routes, Match::Yes),
         }
     }

@@ -41,7 +41,8 @@ impl Kong {
         if has_proof {
             // The age of proven workers does not matter, but their set must be complete.
             let expected_workers = prepared.worker_processes().unwrap_or(1);
-            check_worker_set(&tree, expected_workers, |_| true)?;
+            let accept_any_age = |_| true;
+            check_worker_set(&tree, expected_workers, accept_any_age)?;
         } else {
             check_workers_loaded(&prepared, &tree)?;
             self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
@@ -63,6 +64,8 @@ impl Kong {
 
         self.check_loaded_plugins(wanted, &prepared, &tree).await?;
         self.check_files(wanted, &prepared, &tree)?;
+        // Only one reason for not being ready can mean a rejected reload. The others do not count
+        // here.
         if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
             && is_reload_unfinished(&reason)
         {
@@ -103,6 +106,7 @@ impl Kong {
         tree: &ProcessTree,
         state: &AdapterState,
     ) -> Result<(), Failure> {
+        // In clock ticks. Without a worker, the maximum lets no file count as newer.
         let oldest_start = tree
             .serving()
             .map(|worker| worker.started)

@@ -162,6 +162,7 @@ fn invalid(file: &Path, why: impl Display) -> Failure {
 #[derive(Debug)]
 struct PinnedKeyVerifier {
     address: SocketAddr,
+    /// `None` accepts any certificate. That is for requests that name a host of the proxy.
     files: Option<Vec<PathBuf>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

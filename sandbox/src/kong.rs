@@ -82,6 +82,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     if let Some(version) = args.next().as_ref().and_then(version_of) {
         version::set_simulated(version);
     }
+    // With this hidden verb and a prefix, the executable becomes the nginx of that prefix.
     if args.peek().is_some_and(|verb| verb == nginx::VERB) {
         return nginx::main(args.nth(1));
     }

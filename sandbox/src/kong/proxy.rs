@@ -54,7 +54,8 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest)
 
     // Set if the upstream switches protocols, as for a websocket.
     let mut upgrade = None;
-    let response = if request.has_exited() {
+    let has_plugin_ended_request = request.has_exited();
+    let response = if has_plugin_ended_request {
         match request.plugin_response() {
             Some(response) => response,
             // The plugin has thrown instead of answering.

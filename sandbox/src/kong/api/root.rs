@@ -109,6 +109,7 @@ fn worker_pids(node: &Node, request: &Incoming) -> Vec<u64> {
     for number in 0..node.workers {
         match node.shared.worker(number) {
             Some(pid) => pids.push(pid),
+            // Older versions have no field `pids`, and so do not miss one.
             None if !since(2, 3, 3) => {}
             None => log::write(
                 "error",

@@ -20,6 +20,7 @@ struct CertificateFiles {
 impl Conf {
     /// The settings for the certificates and the keys of `proxy`, `admin` or `status`.
     pub fn certificate_settings(server: &str) -> [String; 2] {
+        // Kong's settings for the proxy have no prefix: `ssl_cert`, but `admin_ssl_cert`.
         let family = if server == "proxy" {
             String::new()
         } else {

@@ -115,8 +115,8 @@ const OTHER_KINDS: [&str; 14] = [
 /// Top-level keys that are not lists of entities.
 const META_KEYS: [&str; 4] = ["_format_version", "_transform", "_comment", "_ignore"];
 
-/// Reads a configuration; `complete` applies the schemas.
-pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
+/// Reads a configuration, and validates each entity with `apply_schema`.
+pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
     let root = first_document(text).map_err(|error| {
         ParseError::plain(format!("failed parsing declarative configuration: {error}"))
     })?;
@@ -135,7 +135,7 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
     let mut tree = Tree::new(&root);
     let has_root_errors = !errors.is_empty();
     let entity_errors = tree
-        .complete(has_root_errors, complete)
+        .complete(has_root_errors, apply_schema)
         .map_err(ParseError::thrown)?;
     errors.extend(entity_errors);
     if !errors.is_empty() {
@@ -195,7 +195,7 @@ fn root_errors(root: &Value) -> Map<String, Value> {
 }
 
 /// Kong's indented rendering of the errors of a file. `list` is the name of the list that `errors`
-/// belongs to.
+/// belongs to, and empty if `errors` is not a list.
 fn render_errors(errors: &Value, list: &str, depth: usize) -> String {
     let indent = "  ".repeat(depth);
     let line = |head: String, error: &Value, name: &str| match error {

@@ -192,6 +192,7 @@ impl Data {
             ],
             "services" | "routes" => &[&["name"]],
             "consumers" => &[&["username"], &["custom_id"]],
+            // The only other kind is `keyauth_credentials`.
             _ => &[&["key"]],
         };
         for key in keys {

@@ -143,7 +143,7 @@ impl Master<'_> {
                 self.state = State::Terminating {
                     kill_at: Instant::now() + KILL_AFTER,
                 };
-                self.signal_workers(Signal::TERM, |_| true);
+                self.signal_all_workers(Signal::TERM);
             }
             SIGQUIT => {
                 log::write(
@@ -152,7 +152,7 @@ impl Master<'_> {
                 );
                 self.state = State::AwaitingExits;
                 self.cycle.listeners.clear();
-                self.signal_workers(Signal::QUIT, |_| true);
+                self.signal_all_workers(Signal::QUIT);
             }
             SIGCHLD => {
                 log::write(
@@ -176,7 +176,7 @@ impl Master<'_> {
             && kill_at <= now
         {
             self.state = State::AwaitingExits;
-            self.signal_workers(Signal::KILL, |_| true);
+            self.signal_all_workers(Signal::KILL);
         }
     }
 
@@ -212,7 +212,7 @@ impl Master<'_> {
                     "error",
                     &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
                 );
-                self.signal_workers(Signal::TERM, |_| true);
+                self.signal_all_workers(Signal::TERM);
                 std::process::exit(1);
             }
             Err(CycleError::Lua(error)) => {
@@ -271,6 +271,10 @@ impl Master<'_> {
                 &format!("fork() failed while spawning \"worker process\" ({error})"),
             ),
         }
+    }
+
+    fn signal_all_workers(&self, signal: Signal) {
+        self.signal_workers(signal, |_| true);
     }
 
     fn signal_workers(&self, signal: Signal, is_target: impl Fn(&Child) -> bool) {

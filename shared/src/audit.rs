@@ -105,6 +105,7 @@ pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
             ));
         }
         match previous_record {
+            // The list may begin in the middle of the chain. Then its first link cannot be checked.
             None if record.seq == 1 && record.previous != GENESIS => {
                 return Err(broken(
                     "it is the first record but refers to an earlier one",
@@ -164,6 +165,7 @@ impl TryFrom<v1::AuditRecord> for Record {
             )
             .hint("kctl explain AUDIT_BROKEN")
         };
+        // A missing or negative time becomes 0, and `verify` then finds that the hash is wrong.
         let time = record.created_at.unwrap_or_default();
         let ms = u64::try_from(time.seconds).unwrap_or(0) * 1_000
             + u64::try_from(time.nanos).unwrap_or(0) / 1_000_000;

@@ -152,7 +152,8 @@ pub struct Question {
     /// agent of feature level 3.
     #[serde(default)]
     pub blind: bool,
-    /// Needs an agent of feature level 5.
+    /// Schemas and objects that Kong lacks now, but will have when the request is applied. The
+    /// agent compares as if they existed. Needs an agent of feature level 5.
     #[serde(default)]
     pub assumptions: Assumptions,
     /// Another node has run Kong's validator on the request already.
@@ -186,7 +187,7 @@ pub struct Answer {
     /// Changes with every change of a configuration in Kong; 0 if unknown.
     #[serde(default)]
     pub digest: u64,
-    /// Empty unless the question has [`Assumptions`].
+    /// How the Kong of [`Question::assumptions`] differs from the real one; empty without any.
     #[serde(default)]
     pub forecast: Forecast,
     /// Ids of the stored entries that Kong would reject now. Only the agent needs them.

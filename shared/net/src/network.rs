@@ -60,6 +60,7 @@ const BACKLOG: u32 = 65_535;
 impl Network for Tcp {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let mut connector = HttpConnector::new();
+        // Accept `https` too. The connector only opens TCP, and `Dialer` adds TLS.
         connector.enforce_http(false);
         connector.set_nodelay(true);
         Box::pin(async move {
@@ -148,6 +149,7 @@ impl Dialer {
     /// has no keys.
     pub fn check(&self, url: &str) -> Result<(), Fault> {
         let always_encrypts = self.keys.as_ref().is_some_and(Keys::always_encrypts);
+        // With such keys even an `http://` address gets TLS, so it is safe off loopback.
         endpoint::check_dial(url, self.insecure || always_encrypts)?;
 
         if endpoint::is_encrypted(url) && self.keys.is_none() {

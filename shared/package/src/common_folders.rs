@@ -46,6 +46,8 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
         if let Some(bytes) = read_module(plugins_dir, &relative) {
             bytes_read += bytes.len() as u64;
             pending.extend(list_required(&bytes));
+            // The path among the sources, which begin at `kong/plugins` if the plugin lies there,
+            // and otherwise at the plugin's own folder.
             let tree_path = if plugins_dir.ends_with("kong/plugins") {
                 path.clone()
             } else {
@@ -91,6 +93,7 @@ fn is_plugin_folder(dir: &Path) -> bool {
 /// All Lua files of a common folder that the user has named, by their paths below a Lua root. Any
 /// other source has none.
 pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+    // A source that does not exist becomes the empty path, which is no common folder.
     let dir = fs::canonicalize(source).unwrap_or_default();
     let is_among_plugins = dir
         .parent()

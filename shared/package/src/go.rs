@@ -189,7 +189,8 @@ fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(Stri
         .map_err(|_| not_canonical(OTHER_BYTES))?;
     let is_canonical =
         canonical_header(&header_path, size).is_some_and(|expected| *expected.as_bytes() == block);
-    match header_path.strip_prefix(&full_path(plugin, "")) {
+    let plugin_dir = full_path(plugin, "");
+    match header_path.strip_prefix(&plugin_dir) {
         Some(path) if is_canonical => Ok(Some((path.to_owned(), size))),
         _ => Err(not_canonical(OTHER_BYTES)),
     }
@@ -306,11 +307,8 @@ pub fn write_archive(package: &Package) -> io::Result<Vec<u8>> {
         )
     });
     rock::tar_with_modes(files, gz, |bytes| {
-        if Format::of(bytes).is_some() {
-            0o755
-        } else {
-            0o644
-        }
+        let is_executable = Format::of(bytes).is_some();
+        if is_executable { 0o755 } else { 0o644 }
     })?
     .finish()
 }

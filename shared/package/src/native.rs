@@ -77,6 +77,7 @@ fn find_entry_function(module: &str, library: &[u8]) -> Option<String> {
     let is_identifier = function
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    // A symbol table stores names with a final zero, so a search saves parsing the library.
     let is_exported = memmem::find(library, format!("{function}\0").as_bytes()).is_some();
     (is_identifier && is_exported).then_some(function)
 }
@@ -136,8 +137,8 @@ pub fn find_foreign_module(package: &Package, architecture: &str) -> Option<Libr
     list_libraries(package).find(|library| library.built_for != architecture && has_loader(library))
 }
 
-/// Also looks at libraries for FFI. A plugin may choose among several builds of those, so one
-/// library for `architecture` is enough.
+/// Like [`find_foreign_module`], but also finds a library for FFI that would fail. A plugin may
+/// choose among several builds of those, so one library for `architecture` is enough.
 pub fn find_foreign_library(package: &Package, architecture: &str) -> Option<Library> {
     if list_libraries(package).any(|library| library.built_for == architecture) {
         find_foreign_module(package, architecture)

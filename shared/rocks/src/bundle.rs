@@ -63,7 +63,8 @@ fn add_manifests(files: &mut Files) -> io::Result<()> {
     for rock_file in files.keys().filter_map(|name| RockFile::parse(name)) {
         manifest.add(&rock_file);
     }
-    // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
+    // Write no zipped manifest: if a user later runs `luarocks-admin make_manifest` on the unpacked
+    // bundle, that one would be out of date.
     for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
         files.insert(name.into(), manifest.write(name)?);
     }

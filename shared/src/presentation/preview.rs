@@ -47,6 +47,7 @@ pub fn describe_removal(full_preview: &RemovePreview) -> String {
 fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> String {
     // The scan for uses has failed.
     if let Some(scan_error) = &preview.unknown {
+        // Data planes have no Admin API; their configurations are on Kong's control plane.
         let text = if scan_error.code == Code::NO_ADMIN_API {
             "delete nothing: its configurations must be gone from the control plane already"
         } else {
@@ -215,6 +216,7 @@ fn count_global(entities: &[EntityView]) -> usize {
 
 /// Says what loses the plugin, as in "2 routes lose".
 fn describe_loss(preview: &RemovePreview) -> String {
+    // A single global use reads "all requests", which is plural too.
     let lose = if preview.references == 1 && count_global(&preview.entities) == 0 {
         "loses"
     } else {

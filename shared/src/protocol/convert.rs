@@ -336,6 +336,7 @@ message! {
     }
     from_wire(proto) {
         placed: match proto.method.as_str() {
+            // Here an empty name is not the default method: kctl did not place these files.
             "" => None,
             name => Some(parse_method(name, &proto.place, proto.make)?),
         },

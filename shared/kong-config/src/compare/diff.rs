@@ -51,6 +51,7 @@ fn collect_changes(
     }
     let count_before = changes.len();
     match (old, new) {
+        // Null counts as a record without fields. Indexing it, or a missing field, gives null.
         (Value::Object(_) | Value::Null, Value::Object(_) | Value::Null) => {
             let old_fields = old.as_object().into_iter().flatten();
             let added_fields = new

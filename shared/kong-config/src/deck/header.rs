@@ -25,7 +25,9 @@ pub(super) struct Header<'a> {
     pub selection: Selection,
     /// The entries of `_plugin_configs`, by name.
     pub configs: BTreeMap<&'a str, SharedConfig<'a>>,
+    /// The entries of `_kctl.plugins`.
     pub plugins: Vec<PluginRequirement>,
+    /// Whether a file has `_kctl.plugins`, even if that is empty.
     pub lists_plugins: bool,
 }
 

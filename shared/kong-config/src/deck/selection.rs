@@ -12,6 +12,8 @@ use super::node::Node;
 use super::problem::{DeckProblem, DeckProblems, FILES_CONFLICT, FileLine};
 
 const PATH: &str = "_info.select_tags";
+/// The path of a field in a problem that names only a file and a line.
+const NO_PATH: &str = "";
 
 #[derive(Debug, Default)]
 pub(super) struct Selection {
@@ -51,7 +53,7 @@ impl Selection {
                     problems.add(
                         FILES_CONFLICT,
                         at,
-                        "",
+                        NO_PATH,
                         message,
                         "use the files of one team at a time",
                     );
@@ -70,6 +72,7 @@ impl Selection {
                 relevant.remove(&root.at.file);
             }
         }
+        // If no other file has tags, keep these: without any, a prune would have no limit.
         if !relevant.is_empty() {
             self.tags = relevant;
         }
@@ -97,7 +100,7 @@ impl Selection {
             place: problems.place(*at, PATH),
             message: format!(
                 "{} has other select_tags, so it is unclear what to prune",
-                problems.place(*first_line, "").file
+                problems.place(*first_line, NO_PATH).file
             ),
             hint: "use --prune with the files of one team at a time".to_owned(),
         })

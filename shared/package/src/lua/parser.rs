@@ -35,6 +35,8 @@ pub fn add_file<'a>(program: &mut Program<'a>, file: &'a str, source: &'a [u8]) 
         span.bytes = span.bytes.start + mark_length..span.bytes.end + mark_length;
     }
 
+    // The grammar compares only ASCII texts, so a placeholder will do for a token that is not
+    // UTF-8.
     let texts = spans
         .iter()
         .map(|span| str::from_utf8(&source[span.bytes.clone()]).unwrap_or("?"))
@@ -170,6 +172,7 @@ impl<'a> Parser<'a, '_> {
                 line: last.line,
                 bytes: first.bytes.start..last.bytes.end,
             },
+            // The file has no token there, because it is empty or ends too early.
             _ => Span {
                 line: 1,
                 bytes: 0..0,
@@ -185,6 +188,7 @@ impl<'a> Parser<'a, '_> {
     }
 
     fn assign(&mut self, target: NodeId, value: NodeId, form: Form) {
+        // The target was parsed as a read, before it turned out to be assigned to.
         if let Kind::Global { access, .. } | Kind::Member { access, .. } =
             &mut self.program.nodes[target].kind
         {

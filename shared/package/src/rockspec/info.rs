@@ -47,7 +47,9 @@ impl RockspecInfo {
     /// `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`, `ROCKSPEC_NAME_MISMATCH`.
     pub fn read(file: &str, text: &[u8], lua: &dyn Evaluator) -> Result<Self, Fault> {
         let globals = lua.evaluate(file, text)?;
-        let spec = Rockspec::of("", file.strip_suffix(".rockspec").unwrap_or(file), &globals)?;
+        let no_directory = "";
+        let stem = file.strip_suffix(".rockspec").unwrap_or(file);
+        let spec = Rockspec::of(no_directory, stem, &globals)?;
 
         // The last value wins, because those for a platform override the general one.
         let source = |key: &str| {

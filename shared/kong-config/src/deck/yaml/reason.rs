@@ -81,7 +81,7 @@ pub(crate) fn explain(kind: &ErrorKind) -> FatalError {
 }
 
 /// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and
-/// nobody can see them.
+/// they are invisible. Returns the number of the line, from 1.
 pub(super) fn find_no_break_space(text: &str) -> Option<usize> {
     text.lines()
         .position(|line| {

@@ -89,7 +89,10 @@ fn has_foreign_copy(sources: ViewSources<'_>, node: &NodeId, operation: &Operati
     sources
         .unmanaged_plugins(node)
         .filter(|copy| copy.plugin == operation.plugin)
-        .any(|copy| copy.placed.is_none() || copy.digest != Some(operation.release))
+        .any(|copy| {
+            let is_placed_by_kctl = copy.placed.is_some();
+            !is_placed_by_kctl || copy.digest != Some(operation.release)
+        })
 }
 
 /// # Errors

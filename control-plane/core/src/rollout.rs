@@ -113,6 +113,7 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
     for (group, record) in &state.groups {
         for (plugin, nodes) in &record.leftovers {
             for (node, grant) in nodes {
+                // If a person has made the node try again, its report quotes that later grant.
                 let latest_grant = state
                     .nodes
                     .get(node)
@@ -389,6 +390,7 @@ impl<'a> PlanningRound<'a> {
             let has_group_room =
                 reloading.contains(&node) || reloading.len() - stuck_nodes < group_limit;
             let has_room = free_slots > 0 && has_group_room;
+            // A reload that takes a harmful release away may exceed both limits.
             if has_room || traffic::is_urgent(self, step, &node) {
                 free_slots = free_slots.saturating_sub(1);
                 reloading.insert(node.clone());

@@ -96,6 +96,8 @@ impl RaftRpc {
         envelope: &pb::Envelope,
     ) -> Result<VoteRequest<TypeConfig>, Status> {
         let request: wire::VoteRequest = decode_payload(envelope)?;
+        // For a transfer of leadership, openraft asks which leader hands over. The message does not
+        // say, so this member assumes its own leader.
         let own_vote = self.raft.metrics().borrow_watched().vote;
         Ok(request.into_openraft(own_vote))
     }

@@ -115,6 +115,7 @@ where
         request: Request<Body>,
         caller: Caller,
     ) -> Result<Response<Body>, Infallible> {
+        // An agent's session lasts long, and so would a large buffer for it.
         let is_agent_session = request.uri().path().ends_with("/Session");
         let request = if is_agent_session {
             request.map(split_into_pieces)

@@ -106,9 +106,11 @@ impl Api {
         self.levels.require(Level::TWO).await?;
         self.ensure_agents_support_tls()?;
 
-        let authority = Authority::new(None)?;
+        let predecessor = None;
+        let authority = Authority::new(predecessor)?;
         let authority_fingerprint = fingerprint(&authority.certificate)?;
-        let token = Token::new(rand::random(), Some(authority_fingerprint), Vec::new());
+        let no_member_urls = Vec::new();
+        let token = Token::new(rand::random(), Some(authority_fingerprint), no_member_urls);
         let purpose = TokenPurpose::Requests {
             role: Role::Admin,
             group: None,
@@ -170,6 +172,7 @@ fn parse_token_name(text: &str) -> Result<String, Fault> {
 }
 
 fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
+    // A request that leaves `uses` out has 0 there, and gets one use.
     let uses = request.uses.max(1);
     let is_unlimited_for_nodes = request.role == JoinRole::Node && uses == UNLIMITED_USES;
     if uses > MAX_USES && !is_unlimited_for_nodes {
@@ -487,10 +490,11 @@ impl AuthService for Api {
             )
             .hint("kctl node list")
         })?;
+        let no_hosts: &[String] = &[];
         Ok(Response::new(self.issue_certificate(
             &holder,
             &request.request,
-            &[],
+            no_hosts,
         )?))
     }
 

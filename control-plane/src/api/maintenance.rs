@@ -253,9 +253,9 @@ impl GroupService for Api {
                 reason: reason.clone(),
             })
             .collect();
-        Ok(Response::new(
-            self.propose_or_dry_run(commands, request.dry_run, view)
-                .await??,
-        ))
+        let view_after_change = self
+            .propose_or_dry_run(commands, request.dry_run, view)
+            .await?;
+        Ok(Response::new(view_after_change?))
     }
 }

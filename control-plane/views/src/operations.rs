@@ -78,6 +78,7 @@ impl ViewSources<'_> {
             notes: interventions::note_views(operation),
             policy: Some(interventions::policy_view(&operation.policy)),
             refused: interventions::refused_entity_views(operation),
+            // Revisions count from 1, so 0 says that this is no undo.
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
             // `churn` tracks the ephemeral nodes that came and went during the operation.
@@ -118,6 +119,7 @@ impl ViewSources<'_> {
                 .collect(),
             summary: step.summary.clone(),
             checked: summary::of_step(step).unwrap_or_default().into(),
+            // An old operation only counts the nodes on which nothing went wrong.
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
         }
     }

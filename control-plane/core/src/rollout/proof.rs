@@ -54,10 +54,11 @@ impl<'a> RequiredProof<'a> {
             // A rollback loads what the node had before, and deletes the new files.
             StepKind::Restore => match self.former_release(node) {
                 Some(former) => is_loaded(answer, former),
+                // A node's own plugin of the same name is not kctl's to unload.
                 None => is_unloaded(answer) || is_foreign(answer),
             },
             StepKind::Unstage => match self.former_release(node) {
-                Some(former) => is_staged(answer, former) && answer.staged.len() == 1,
+                Some(former) => is_only_one_staged(answer, former),
                 None => is_purged(answer),
             },
             // These steps delete or re-create the plugin's configurations in Kong. They have no
@@ -77,6 +78,10 @@ fn is_staged(answer: &PluginStatus, release: &ReleaseRef) -> bool {
         .staged
         .iter()
         .any(|staged| staged.is_same_as(release))
+}
+
+fn is_only_one_staged(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    is_staged(answer, release) && answer.staged.len() == 1
 }
 
 fn is_preflighted(answer: &PluginStatus, release: &ReleaseRef) -> bool {

@@ -23,7 +23,8 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
     let revisions = group.history.entry(operation.plugin.clone()).or_default();
     let number = revisions.last().map_or(0, |last| last.number) + 1;
 
-    // Only the newest revision keeps saved entities.
+    // Only the newest revision keeps deleted entities: their ids (`entities`) and their encrypted
+    // copies (`saved`).
     for former in revisions.iter_mut() {
         former.entities.clear();
         former.saved.clear();

@@ -42,8 +42,9 @@ impl Api {
                 .map(parse_object)
                 .collect::<Result<_, _>>()?,
         };
+        let no_listing = None;
         let compared = self
-            .compare_assuming(group, parse_change(&configs)?, None, assumptions)
+            .compare_assuming(group, parse_change(&configs)?, no_listing, assumptions)
             .await?;
 
         let requested_ids = find_requested_ids(&compared, configs.configs.len());
@@ -103,6 +104,7 @@ fn inherited_view(
 
 fn parse_schema(coming: v1::ComingSchema) -> Result<(String, Value), Fault> {
     let plugin = request::parse_plugin(&coming.plugin)?;
+    // Invalid JSON becomes `null`, which the next check rejects.
     let json: Value = serde_json::from_str(&coming.schema).unwrap_or_default();
     if Schema::parse(&json).is_err() {
         let message = format!("the schema of {plugin} is no JSON object with a list `fields`");

@@ -284,7 +284,8 @@ impl Scrape {
         );
         for operation in self.running_operations() {
             for wait in &operation.waiting_on {
-                if self.per_node || wait.node.is_empty() {
+                let names_node = !wait.node.is_empty();
+                if self.per_node || !names_node {
                     metric.push([&operation.id, &wait.node, &wait.reason], 1);
                 }
             }

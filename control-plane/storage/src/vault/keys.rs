@@ -32,7 +32,8 @@ pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
     current_key_id(state).filter(|id| key_id_in_state.as_ref() != Some(id))
 }
 
-/// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one.
+/// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one. That comes from
+/// [`required_file_key_id`], so `None` means that the file needs no key.
 ///
 /// # Errors
 /// `SEALING_KEY_WRONG`.
@@ -65,13 +66,13 @@ fn members_not_ready_for(
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
 pub fn is_rotation_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
-    let is_current = state
+    let is_recorded = state
         .sealing
         .as_ref()
         .is_some_and(|sealing| sealing.key == id);
     // Members of a lower level do not report their keys.
     state.feature_level >= Level::THREE
-        && !is_current
+        && !is_recorded
         && members_not_ready_for(state, members, id).is_empty()
 }
 

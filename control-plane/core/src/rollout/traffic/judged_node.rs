@@ -34,8 +34,9 @@ impl<'a> JudgedNode<'a> {
     pub fn has_statuses(&self) -> bool {
         let report = self.traffic.report;
         let since = self.traffic.history.since(self.changed_at);
+        let can_read_statuses = report.blind_spots.statuses.is_none();
         // A buffered access log lags behind, so any answer from it is enough.
-        if report.are_statuses_delayed && report.blind_spots.statuses.is_none() {
+        if report.are_statuses_delayed && can_read_statuses {
             return since.answers() > 0;
         }
         // Otherwise at least half of the requests need a status.
@@ -99,7 +100,8 @@ impl<'a> JudgedNode<'a> {
             now,
         };
         let mut findings = self.findings.iter();
-        watch
-            .is_open(|| findings.any(|finding| finding.awaits_route() && is_relevant(finding.harm)))
+        let is_harm_suspected =
+            || findings.any(|finding| finding.awaits_route() && is_relevant(finding.harm));
+        watch.is_open(is_harm_suspected)
     }
 }

@@ -339,8 +339,8 @@ impl Operation {
             .collect()
     }
 
-    /// Whether `steps` undo everything that nodes were dispatched for, and nothing else. The leader
-    /// may have expanded them before more nodes were dispatched.
+    /// Whether `steps` are all rollback steps, and cover every node that this install has
+    /// dispatched. The leader may have planned them before more nodes were dispatched.
     pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
         let nodes_in = |kind: StepKind| -> BTreeSet<_> {
             steps

@@ -69,6 +69,7 @@ impl<'a> RouteCoverage<'a> {
         self.omits_routes |= watched.omits_routes;
 
         self.may_lack_requests |= routes.report.are_statuses_delayed;
+        // A route's silence means something only if the node has answered other requests.
         if routes.all.since(served_at).answers() > 0 {
             let steady_routes = node.list_steady_routes(routes.measured_at.since(node.served_at));
             self.expected
@@ -79,6 +80,7 @@ impl<'a> RouteCoverage<'a> {
         self.missing_hosts = self.missing_hosts.or(blind_spots.hosts.as_deref());
         self.missing_times = self.missing_times.or(blind_spots.times.as_deref());
 
+        // Periods in which an earlier, reverted change was in effect are no baseline.
         let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
         for (key, route) in &watched.listed {
             let since = route.series.since(served_at);
@@ -169,6 +171,7 @@ impl<'a> RouteCoverage<'a> {
             .filter(|route| !route.label.is_ambiguous)
             .count();
         let is_exact = !self.omits_routes && distinct == self.certain_routes().count();
+        // There were certain requests, so at least one route had some, even if none can be named.
         match distinct.max(1) {
             visited if visited >= self.route_count as usize => routes,
             visited if is_exact => format!("{visited} of {routes}"),

@@ -71,6 +71,7 @@ impl RouteWatch<'_> {
         let can_read_statuses = report.blind_spots.statuses.is_none();
         let has_had_statuses = !self.node.all.spans.is_empty();
         match self.length {
+            // Wait beyond `WATCH_MS` for the first status, unless none can be expected.
             WatchLength::Full if answers == 0 => has_had_statuses || can_read_statuses,
             WatchLength::Full => answers < WATCH_REQUESTS && self.watched_ms < WATCH_MS,
             WatchLength::Brief => answers == 0 && self.watched_ms < WATCH_MS && can_read_statuses,
@@ -88,7 +89,8 @@ impl RouteWatch<'_> {
         {
             return true;
         }
-        // The omitted routes are the smallest, and their figures are unknown.
+        // A report with too many routes omits the smallest. Their figures are unknown, so no total
+        // is enough: wait for all promised requests.
         let enough_in_total = if watched.omits_routes {
             u64::MAX
         } else {

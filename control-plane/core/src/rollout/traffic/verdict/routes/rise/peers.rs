@@ -66,6 +66,8 @@ impl<'a> Evidence<'a> {
         let peers = self.change.peers;
         let may_be_outage = self.symptom.harm_in(sample) == Harm::UpstreamErrors;
         if peers.is_empty() {
+            // No peer can rule out an outage of the upstream. So such errors count only if they
+            // have hit every request since the change.
             return !may_be_outage || self.spares_no_request();
         }
         if self.differs_from_peers_beyond_chance(sample) {
@@ -89,6 +91,7 @@ impl<'a> Evidence<'a> {
         } else {
             self.count_tries()
         };
+        // Each time that a route is judged is another try for chance, so the limit is divided.
         find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
     }
 

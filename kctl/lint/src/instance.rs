@@ -87,6 +87,7 @@ pub fn make(
         Some(name) => format!("cannot make {name} of {old}"),
         None => format!("cannot change the priority of {old}"),
     };
+    // A plugin in Go has no sources to rename. Its priority is an option of its server.
     if !loaded.package.runtime().is_lua() {
         let (None, Some(priority)) = (&name, priority) else {
             return Err(unsupported(
@@ -226,7 +227,8 @@ fn verify(
     {
         return fail_with(format!("its schema keeps the name {other:?}"));
     }
-    // The modules of a bundled plugin are always there.
+    // The instance must not require modules of the original, which a node may lack. Those of a
+    // bundled plugin are always there.
     if is_bundled(old.as_str()) {
         return Ok(());
     }

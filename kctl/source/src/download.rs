@@ -130,6 +130,7 @@ impl Downloader {
             if !response.status().is_redirection() {
                 return Ok(response);
             }
+            // A redirect without a usable target is the final answer; the caller sees its status.
             let location = response.headers().get(LOCATION);
             let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
                 return Ok(response);

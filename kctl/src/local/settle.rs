@@ -102,7 +102,12 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
             "▲ {what} still waits: kctl operation status --local {}",
             latest.id
         );
-    } else if verdict::ensure_succeeded(client, &latest).is_ok() {
+        return Ok(());
+    }
+
+    // `ensure_succeeded` prints a failure itself. That failure belongs to the earlier command, so
+    // it does not fail this one.
+    if verdict::ensure_succeeded(client, &latest).is_ok() {
         eprintln!("✔ finished   {what}");
     }
     Ok(())

@@ -156,7 +156,8 @@ fn print_failures(view: &OperationView) {
     let mut failures = Vec::new();
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
-            // That is no fault of the node, and the operation's error has it.
+            // A failed rehearsal is no fault of the node that ran it. The operation's error below
+            // reports it.
             if node.code != Code::REHEARSAL_FAILED {
                 failures.push(((step_title(step), &node.code, &node.message), &node.node));
             }
@@ -192,6 +193,7 @@ fn print_failures(view: &OperationView) {
     }
 }
 
+/// Replaces the rehearsal's findings in `message`, if the progress output has printed them.
 fn omit_shown_findings(view: &OperationView, message: &str) -> String {
     let mut message = message.to_owned();
     if HAS_SHOWN_FINDINGS.load(Ordering::Relaxed)

@@ -108,7 +108,8 @@ impl<'a> Flow<'a> {
         flow
     }
 
-    /// Follows the configuration into a function of the handler that was meant as a phase.
+    /// Treats the handler's function `name`, a misspelling of `phase`, as if Kong called it in that
+    /// phase. Its parameters then get their values, so its body can be checked too.
     pub fn add_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
         self.call_phase(handler, name, phase);
         self.settle();
@@ -228,6 +229,7 @@ impl<'a> Flow<'a> {
                 self.assign(target, value);
                 Vec::new()
             }
+            // Kong calls the phases of the table that handler.lua returns.
             Kind::Result if self.handler == Some(node) => {
                 for handler in self.read(Slot::Node(node)) {
                     for phase in PHASES {
@@ -243,7 +245,7 @@ impl<'a> Flow<'a> {
             | Kind::Concat(_)
             | Kind::Nil
             | Kind::Varargs => Vec::new(),
-            // See `find_holder`.
+            // These share the slot of another node; see `find_holder`.
             Kind::LocalUse { .. } | Kind::Parentheses(_) | Kind::Both(..) => Vec::new(),
         }
     }

@@ -171,20 +171,24 @@ impl Catalog {
                 .await;
         }
         let wanted = Requirement::exactly(name, version.clone());
-        let (offer, bytes) = self.servers.download(&wanted, |_| true).await?;
+        let any_offer = |_: &Offer| true;
+        let (offer, bytes) = self.servers.download(&wanted, any_offer).await?;
         let first = offer.clone();
         let rock = self.add(name, offer, &bytes)?;
 
         // The same server may also have it compiled, for this machine's processor.
         let platform = format!("linux-{}", std::env::consts::ARCH);
-        let is_foreign = first.file.arch.starts_with("linux-") && first.file.arch != platform;
+        let is_for_other_processor =
+            first.file.arch.starts_with("linux-") && first.file.arch != platform;
         let is_binary = |offer: &Offer| offer.server == first.server && offer.file.arch == platform;
-        let wants_binary = self.allows_native && (rock.info.needs_build.is_some() || is_foreign);
+        let wants_binary =
+            self.allows_native && (rock.info.needs_build.is_some() || is_for_other_processor);
         if !wants_binary {
             return Ok(rock);
         }
         match self.servers.download(&wanted, is_binary).await {
             Ok((offer, bytes)) => self.add(name, offer, &bytes),
+            // The server has no such binary, so the first download stays.
             Err(fault) if fault.code == Code::ROCK_NOT_FOUND => Ok(rock),
             Err(fault) => Err(fault),
         }

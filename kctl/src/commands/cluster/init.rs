@@ -238,6 +238,7 @@ fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
 }
 
 fn draw_member_id() -> u64 {
+    // A version 4 UUID serves as the source of random bits.
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     MEMBER_IDS.start + random % (MEMBER_IDS.end - MEMBER_IDS.start)
 }
@@ -352,6 +353,7 @@ impl Member<'_> {
 
 impl Role for Member<'_> {
     async fn join(&self) -> Result<(), Fault> {
+        // The first member has no cluster to join.
         let Some(token) = &self.token else {
             return Ok(());
         };

@@ -29,7 +29,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         ));
     }
 
-    // A diff changes nothing, so there is no need to say that after problems.
+    // `outcome` ends a list of problems with the remark that nothing was changed. A diff never
+    // changes anything, so it omits that.
     let mut files = Files {
         outcome: "",
         ..read_files_or_report(ctx, &args.files)?
@@ -48,6 +49,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         let rehearsals = rehearse(ctx, &changes, &plan.report.installs).await?;
         let has_failed = rehearsals.has_failed;
         plan.report.rehearsals = Some(rehearsals);
+        // The new lines may quote the values of variables, which may be secrets.
         plan.report.mask_plan();
         if has_failed {
             plan.report.print(ctx)?;
@@ -60,6 +62,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
 
     plan.report.print(ctx)?;
     if args.exit_code && plan.report.has_differences() {
+        // This gives exit code 2, and prints nothing more.
         Err(CliError::ProblemsFound { errors: false })
     } else {
         Ok(())

@@ -81,7 +81,7 @@ impl PluginChanges {
         options.lint = args.linter.clone();
         options.request.policy = Some(build_policy(ctx, &args.rollout).await?);
         options.request.force_config = args.force_config;
-        // The files say what is wanted, also after a revert.
+        // The files decide the version, so reverting them to a lower one must work.
         options.request.allow_downgrade = true;
         Ok(Self {
             installed: group_plugins(ctx, group).await?,
@@ -195,10 +195,11 @@ impl PluginChanges {
             may_ask: false,
         };
         let mut changed = Vec::new();
-        for mut plugin in resolve(batch.request, &destination, None).await? {
+        let single_plugin_option = None;
+        for mut plugin in resolve(batch.request, &destination, single_plugin_option).await? {
             match (&mut self.lock, plugin.lock.take()) {
                 (Some(lock), Some(more)) => lock.merge(more),
-                (None, first) => self.lock = first,
+                (None, first_lock) => self.lock = first_lock,
                 (Some(_), None) => {}
             }
 
@@ -372,6 +373,7 @@ fn has_same_content(package: &Package, current: &PluginView) -> bool {
     if !lacks_libraries || package.version != current.version {
         return package.digest().to_string() == current.digest;
     }
+    // The digests cover the libraries too, so compare file by file.
     let installed: BTreeSet<_> = current
         .files
         .iter()

@@ -159,7 +159,8 @@ impl Members {
             headers.remove(name);
         }
         headers.extend(self.credentials.clone());
-        if let Some(Ok(host)) = url.split('/').nth(2).map(HeaderValue::from_str) {
+        let host_and_port = url.split('/').nth(2);
+        if let Some(Ok(host)) = host_and_port.map(HeaderValue::from_str) {
             headers.insert(header::HOST, host);
         }
         request

@@ -112,7 +112,8 @@ fn ensure_packable(plugin: &Source) -> Result<(), Fault> {
         allow_shadow: true,
         ..plugin.load_options()?
     }) {
-        Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(e),
-        _ => Ok(()),
+        // The install can choose among the rock's plugins.
+        Err(e) if e.code == Code::MULTIPLE_PLUGINS => Ok(()),
+        result => result.map(drop),
     }
 }

@@ -18,7 +18,8 @@ use crate::output::{Printer, build_table};
 
 pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;
-    if version.is_some() == args.keep.is_some() {
+    let has_both_or_neither = version.is_some() == args.keep.is_some();
+    if has_both_or_neither {
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "prune needs either NAME@VERSION or --keep N",
@@ -73,16 +74,19 @@ async fn delete(
         .iter()
         .map(|release| release.digest.clone())
         .collect();
+    // If the leader fails after the deletion, the client repeats the call. That retry deletes
+    // nothing, or fails because the named release is gone. Treat both alike.
     let mut response = match client.unary(PluginApi::prune, request).await {
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
         outcome => outcome?,
     };
     response.needed.extend(preview.needed);
 
-    // If the leader fails after the deletion, the retry of the call finds nothing to delete.
+    // Report what such a first attempt has deleted.
     if response.pruned.is_empty() {
         response.pruned = select_gone(client, preview.pruned).await?;
         if !response.pruned.is_empty() {
+            // The first answer is lost, so any member may still have the files.
             let members = client.cluster().await?.members;
             response.pending_members = members.iter().map(|member| member.id).collect();
         }

@@ -86,6 +86,7 @@ impl Trial<'_> {
                 match outcome {
                     Ok(()) => {}
                     Err(CliError::OutputClosed) => return Err(CliError::OutputClosed),
+                    // Print the error and ignore its exit code: the next edit may fix it.
                     Err(error) => _ = report_error(error),
                 }
                 eprintln!("… waiting for an edit; Ctrl-C stops\n");

@@ -125,11 +125,12 @@ impl LocalPlugins {
             let Some(operation) = accepted.operation else {
                 continue;
             };
+            let no_timeout = None;
             let final_view = progress::follow(
                 client,
                 &operation.id,
                 ProgressStyle::None,
-                None,
+                no_timeout,
                 progress::is_done,
             )
             .await?;

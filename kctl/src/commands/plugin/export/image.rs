@@ -138,7 +138,8 @@ impl BaseImage {
         let command = self
             .get(&servers::key(&server, "start_cmd"))
             .unwrap_or(&server);
-        (!Path::new(command).starts_with(lua_dir)).then(|| {
+        let is_of_earlier_export = Path::new(command).starts_with(lua_dir);
+        (!is_of_earlier_export).then(|| {
             format!(
                 "the image's server `{command}`; give its options with --server-args and --priority"
             )
@@ -188,6 +189,7 @@ fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {
             );
             Vec::new()
         }
+        // An image needs no kong.conf, so a missing file counts as empty.
         text => text.unwrap_or_default(),
     };
     let conf = KongConf::parse(&text).map_err(|failure| {

@@ -228,6 +228,7 @@ async fn select_upgrades(
 /// Why the planned install would not be rehearsed, if so.
 fn explain_skip(plan: Option<&OperationView>) -> Option<String> {
     let reason = match plan {
+        // Nothing has run yet, so a summary can only say why the rehearsal is skipped.
         Some(plan) if plan.rehearsal.is_some() => return summarize(plan),
         Some(_) => "it is no upgrade. To run it alone: kctl plugin try PATH",
         None => "it is already installed.",
@@ -242,8 +243,10 @@ async fn rehearse(
     options: &InstallOptions,
     shown_warnings: &[String],
 ) -> Outcome<Vec<OperationView>> {
+    // A provisional release does not use up its version, so a corrected one can take it.
     let provisional = true;
     upload_as(ctx, plugins, provisional).await?;
+    // With `rehearse` set in the request, a dry run starts operations that only rehearse.
     let started = request_dry_run(ctx, plugins, options).await?;
     let warnings = started.iter().flat_map(|part| &part.warnings);
     warn(warnings.filter(|warning| !shown_warnings.contains(warning)));

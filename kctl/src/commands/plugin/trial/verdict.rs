@@ -61,6 +61,7 @@ pub fn check_answer(
     let fault = |code, what: &str| Fault::new(code, format!("{} {what}", request.head));
     let fault = match exchange.answer {
         Answer::Response { status, .. } => check_status(request, status, intended)?,
+        // The author has accepted a slow plugin, which includes a timeout.
         Answer::TimedOut if intended.slower => return None,
         Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time").hint(FIX_HINT),
         Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer").hint(FIX_HINT),
@@ -87,7 +88,7 @@ fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Op
             Ok(_) => return None,
             Err(message) => message,
         },
-        // These have no credentials, so a plugin may well deny them.
+        // Generated requests have no credentials, so a plugin may well deny them.
         Origin::Generated(_) if status < 500 => return None,
         Origin::Generated(_) => format!("{head} got status {status}"),
     };

@@ -55,12 +55,15 @@ impl Members {
 
     /// Stores the members that the control plane named.
     pub fn learn(&self, urls: Vec<String>) {
+        // Keep the present list if the new one has an address that this agent's TLS settings
+        // forbid.
         let are_all_permitted = urls.iter().all(|url| self.dialer.check(url).is_ok());
         if urls.is_empty() || !are_all_permitted {
             return;
         }
 
         let mut learned = self.learned.lock();
+        // Nothing is stored as long as the control plane names just the configured members.
         let is_known = if learned.is_empty() {
             urls.len() == self.configured.len()
                 && urls.iter().all(|url| self.configured.contains(url))

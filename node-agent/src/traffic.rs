@@ -230,7 +230,8 @@ impl Monitor {
         let _sampling_guard = self.sampling_lock.lock().await;
         let sample = self.take_sample(gateway).await;
         self.note_outage(gateway);
-        // The sample may have a new key for routes that the log cannot tell apart.
+        // Routes that the log cannot tell apart are counted under one shared key. The sample may be
+        // the first to use such a key, so select the routes again before it is recorded.
         self.select_routes(gateway);
         self.may_need_routes.notify_one();
 

@@ -132,6 +132,7 @@ impl LedgerState {
             return Ok(true);
         };
         if spec.epoch != current.epoch {
+            // A spec names the former epoch once a person has approved the node's move.
             if spec.supersedes == Some(current.epoch) {
                 return Ok(true);
             }

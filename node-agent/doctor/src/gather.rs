@@ -49,6 +49,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     // The dialect describes the files and formats of this version of Kong.
     let (version, dialect) = match trials::read_version(location).await {
         Ok((version, dialect)) => (Ok(version), dialect),
+        // Go on as if it were the newest Kong, because the files can still be checked.
         Err(failure) => (Err(failure), Default::default()),
     };
     let prefix = location.prefix(dialect.grammar);
@@ -307,7 +308,8 @@ fn can_master_read(env: &KongEnv, facts: &Facts) -> bool {
     }
     let user = facts.processes.user;
     let path = KongEnv::path(&facts.prefix, &facts.dialect);
-    user == 0 || user == env.owner.0 || plugins::has_permission(user, READ, &path)
+    let is_root_or_owner = user == 0 || user == env.owner.0;
+    is_root_or_owner || plugins::has_permission(user, READ, &path)
 }
 
 fn describe_processes(

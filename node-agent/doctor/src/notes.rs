@@ -38,6 +38,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
     }
     let spots = match &log.chosen {
         Ok(chosen) => find_blind_spots(chosen),
+        // A Kong without a proxy has no traffic to check.
         Err(NoLog::NoProxy) => return None,
         Err(cause) => BlindSpots {
             statuses: Some(cause.to_string()),
@@ -90,6 +91,7 @@ fn choose_cure(log: &AccessLog) -> Cure<'_> {
     {
         return cure;
     }
+    // No setting of Kong has turned the log off, so no setting can turn it on again.
     if let Err(NoLog::Off { setting: None }) = &log.chosen {
         let first_step = "first delete `access_log off` from the proxy's server, \
                           in the nginx template or an included file";

@@ -115,6 +115,7 @@ pub fn make_directories(path: &Path) -> io::Result<()> {
         make_directories(parent)?;
     }
     match fs::create_dir(path) {
+        // Another thread or process may have created it since the check above.
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => {
             other?;

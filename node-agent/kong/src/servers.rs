@@ -85,7 +85,8 @@ impl User {
 
     /// Whether it may connect to the socket of a server that runs as `other`.
     pub fn can_reach(&self, other: &Self) -> bool {
-        self.id == 0 || self.id == other.id
+        let is_root = self.id == 0;
+        is_root || self.id == other.id
     }
 }
 

@@ -124,6 +124,7 @@ impl Pattern {
 
     /// Lets a line have any text after the last field.
     pub fn allow_any_end(&mut self) {
+        // An empty tail has no separators to check, so every rest matches.
         self.tail = Some(Vec::new());
     }
 

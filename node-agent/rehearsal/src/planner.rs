@@ -74,6 +74,7 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
         Some((source, catalog)) => {
             plan_workspace(&Lookup::new(source, &catalog), tasks, coverage).await
         }
+        // No workspace configures these plugins, so there is nothing to send.
         None => Ok(Plan {
             coverage,
             ..Plan::default()
@@ -113,6 +114,7 @@ async fn plan_workspace(
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
+        // The caller adds them, because only it knows Kong's variables.
         secrets: Vec::new(),
     })
 }

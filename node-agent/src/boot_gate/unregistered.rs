@@ -84,12 +84,14 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
     };
     let (dialer, members) = certificates.dialer_and_members(config)?;
 
+    let no_spec_yet = None;
     let request = pb::BootRequest {
         node: identity.node.clone(),
         group: identity.group.clone(),
         install_nonce: identity.nonce.clone(),
-        ephemeral: identity.ephemeral(&Packages::read_only(&config.lua_dir), None),
+        ephemeral: identity.ephemeral(&Packages::read_only(&config.lua_dir), no_spec_yet),
         token,
+        // Only the request for an artifact has one; see `fetch`.
         digest: String::new(),
     };
     let source = |url| BootSource {
@@ -141,6 +143,7 @@ pub(crate) async fn report_failed_start(
         match answer {
             Ok(()) => return Ok(()),
             Err(other) if other.code != Code::NOT_LEADER => fault = other,
+            // Every follower answers `NOT_LEADER`, which explains nothing.
             Err(_) => {}
         }
     }

@@ -65,6 +65,7 @@ fn read_checked_package(
     if let Some(module) = native::find_foreign_module(&package, architecture) {
         return Err(module.mismatch_error("this node", architecture).into());
     }
+    // An artifact does not carry the version under which it was released.
     package.version.clone_from(&release.version);
     Ok(package)
 }

@@ -97,6 +97,7 @@ impl Kong {
             self.start_servers(wanted).await.map_err(Waiting)?;
         }
         // Kong may already run the change, for example if the agent crashed after the reload.
+        // Its workers may still be starting then, so this proof waits for them.
         if self.prove_once_started(wanted).await.is_ok() {
             return Ok(());
         }
@@ -116,6 +117,7 @@ impl Kong {
         self.write_and_prepare(&plan).await.map_err(Refused)?;
 
         // If only the files differed from the running Kong, no reload is needed.
+        // The first proof has waited for starting workers, so this one checks only once.
         if self.prove_current_state(wanted).await.is_ok() {
             return Ok(());
         }
@@ -260,6 +262,8 @@ impl Kong {
             )
         };
         let reload = async {
+            // A change repeats a reload that a database outage has spoilt, to avoid a needless
+            // rollback. A failed repair is never rolled back, and the agent retries it anyway.
             if plan.is_repair() {
                 reload_once().await
             } else {
@@ -309,6 +313,7 @@ impl Kong {
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
+        // There is nothing to undo if the files and the workers match `before` already.
         if self.prove_once_started(before).await.is_ok() {
             return Ok(());
         }

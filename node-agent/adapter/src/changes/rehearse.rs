@@ -76,6 +76,7 @@ impl Kong {
         } else {
             (preflight.await, rehearse.await)
         };
+        // A cancelled rehearsal has no reports.
         Ok((check?, reports.unwrap_or_default()))
     }
 
@@ -90,6 +91,7 @@ impl Kong {
             Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
         };
         if plan.requests.is_empty() {
+            // No Kong has to start. A comparison of no runs still reports what the plan left out.
             return compare(&plan, rehearsal.tasks, &[], &[]).reports;
         }
 
@@ -174,7 +176,8 @@ impl Kong {
         let routes = plan.routes.values();
         let mut plugins_in_use =
             BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
-        if plan.document["consumers"].get(0).is_some() {
+        let has_consumers = plan.document["consumers"].get(0).is_some();
+        if has_consumers {
             plugins_in_use.extend(CREDENTIAL_PLUGINS.map(String::from));
         }
         let go_plugins = self

@@ -45,7 +45,7 @@ impl Kong {
             .ok()
             .and_then(|file| file.conf.get("declarative_config"));
         let file = in_conf.or_else(|| prepared.get("declarative_config").map(str::to_owned))?;
-        // Finding the working directory takes a look at Kong's processes.
+        // `join` would keep an absolute path too, but `working_dir` has to scan Kong's processes.
         if file.starts_with('/') {
             return Some(file.into());
         }
@@ -74,6 +74,7 @@ impl Kong {
         let Some((text, place)) = self.read_declared_text(prepared)? else {
             return Ok(BTreeSet::new());
         };
+        // If Kong has loaded this very text and named its plugins, there is no need to parse it.
         match self.recall_plugins_of(&text) {
             Some(names) => Ok(names),
             None => Ok(DeclarativePlugins::parse(text, place)?.names()),
@@ -96,6 +97,7 @@ impl Kong {
         edit.schemas
             .extend(self.schemas().of(&self.running_plugins()));
 
+        // Reuse the last result. An edit is idempotent, so it also holds for the edited text.
         let mut last_edit = self.entities.last_edit();
         if let Some(last) = &*last_edit
             && last.edit == edit
@@ -260,6 +262,7 @@ impl Configurations for Kong {
         if !rejections.is_empty() {
             return Ok(rejections);
         }
+        // Keep the cached answer to `GET /` valid for the new text.
         self.carry_root_over(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;

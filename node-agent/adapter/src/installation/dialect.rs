@@ -91,6 +91,7 @@ impl Kong {
         Ok(dialect)
     }
 
+    /// Makes the next detection ask Kong again. Until then, the last dialect stays in use.
     fn invalidate_version(&self) {
         if let Some(answer) = &mut *self.installation.version_answer() {
             answer.stamp = None;
@@ -123,6 +124,7 @@ impl Kong {
             };
             *self.installation.version_answer() = Some(VersionAnswer {
                 installation,
+                // Not valid yet; see the end of this function.
                 stamp: None,
                 dialect,
                 distribution: None,

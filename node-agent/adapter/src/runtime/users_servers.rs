@@ -108,6 +108,8 @@ impl Kong {
             .ok()
             .flatten()
             .and_then(|plugin| plugin["Priority"].as_i64()?.try_into().ok());
+        // A plugin may take its priority from a variable. So the answer is certain only if the
+        // query ran with the same variables as Kong.
         let has_kongs_variables =
             self.identity().source == Source::Master || supervised::is_supervised();
         match priority {

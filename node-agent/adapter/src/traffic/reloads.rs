@@ -71,7 +71,7 @@ impl Reloads {
             self.calm_samples.saturating_add(1)
         };
         if self.are_old_buffers_read() {
-            self.buffers_since = self.end_of_latest();
+            self.buffers_since = self.just_after_latest_reload();
         }
     }
 
@@ -94,7 +94,7 @@ impl Reloads {
 
     /// Whether the whole period lies after the latest reload.
     pub fn is_after_latest(&self, period: Period) -> bool {
-        period.earliest >= self.end_of_latest()
+        period.earliest >= self.just_after_latest_reload()
     }
 
     /// Whether a reload may fall into the period, so that its release is unknown.
@@ -102,7 +102,8 @@ impl Reloads {
         self.changes.iter().any(|change| change.overlaps(period))
     }
 
-    fn end_of_latest(&self) -> Timestamp {
+    /// Time 0 if no reload is known, so that every period counts as later.
+    fn just_after_latest_reload(&self) -> Timestamp {
         self.changes
             .back()
             .map(|change| change.latest.plus_ms(1))

@@ -46,8 +46,10 @@ struct Generation {
 }
 
 impl UpstreamFailures {
-    /// Adds the new `failures`, and blames an upstream for one gateway error each. Without a
-    /// complete error log they are `None`, and an upstream may have caused any gateway error.
+    /// Adds the new `failures`, and blames an upstream for one gateway error each.
+    ///
+    /// `failures` is `None` if the error log is incomplete. Then an upstream may have caused any
+    /// gateway error, so it is blamed for all.
     pub fn explain(
         &mut self,
         batches: &mut [Batch],
@@ -87,7 +89,8 @@ impl UpstreamFailures {
     fn match_own_route(&mut self, batch: &mut Batch) {
         for generation in [&mut self.older, &mut self.newer] {
             if let Some(unmatched) = generation.unmatched.get_mut(&batch.route) {
-                *unmatched -= batch.blame_upstream(*unmatched);
+                let matched = batch.blame_upstream(*unmatched);
+                *unmatched -= matched;
                 if batch.route.is_some() && batch.counts.upstream_errors > 0 {
                     generation.confirmed.insert(batch.route);
                 }

@@ -17,7 +17,7 @@ pub struct MisreadList {
     pub key: &'static str,
     /// Numbers of its lines in the file, from 1.
     pub lines: Vec<usize>,
-    /// Never empty: `bundled` where the list names nothing.
+    /// The names that were meant. If `plugins` names nothing, this has Kong's default, `bundled`.
     pub names: Vec<String>,
     mistake: Mistake,
 }
@@ -48,6 +48,7 @@ impl KongConf {
 
     /// As [`Self::misread_list`], for the list `key`.
     pub(super) fn find_misreading(&self, key: &'static str) -> Option<MisreadList> {
+        // A value that Kong computes, such as a reference to a vault, cannot be judged by its text.
         if !self.is_plain_text(key) {
             return None;
         }

@@ -122,6 +122,8 @@ fn check_conf_is_prepared(
 
 fn check_readiness(kong: &KongObservation) -> Option<Failure> {
     let facts = &kong.facts;
+    // `check_master` reports a Kong that does not run. One that has never had a configuration is
+    // expected to be unready.
     if facts.state != KongState::Running || facts.ready || facts.awaits_config() {
         return None;
     }

@@ -50,6 +50,7 @@ impl AdminApi {
         snapshot.objects = Objects {
             services,
             routes,
+            // `complete_in` looks them up.
             consumers: Vec::new(),
             consumer_groups,
         };
@@ -202,12 +203,14 @@ impl AdminApi {
                 let mut errors = BTreeMap::new();
                 flatten_errors(&mut errors, "", &value["fields"]);
                 if errors.is_empty() {
+                    // Kong named no field. The empty path stands for the whole entity.
                     errors.insert(String::new(), error_excerpt(&response_body));
                 }
                 Ok(errors)
             }
             // Kong before 2.0 has no validator. A write then gives the verdict.
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(BTreeMap::new()),
+            // 200 means that the body is valid. Any other status is a failure.
             _ => parse_response::<Value>(PATH, status, &response_body).map(|_| BTreeMap::new()),
         }
     }

@@ -43,6 +43,7 @@ pub fn unescape(argument: &str) -> String {
             Some('r') => text.push('\r'),
             Some('n') => text.push('\n'),
             Some(quoted @ ('"' | '\'' | '\\')) => text.push(quoted),
+            // Any other backslash stays.
             other => text.extend([next].into_iter().chain(other)),
         }
     }
@@ -66,6 +67,7 @@ pub fn parse(text: &str) -> Vec<Directive> {
                 context.pop();
                 1
             }
+            // Skip a terminator that has no directive before it.
             b';' | b'{' if words.is_empty() => 1,
             b';' | b'{' => {
                 let name = words.remove(0);
@@ -73,6 +75,7 @@ pub fn parse(text: &str) -> Vec<Directive> {
                 let mut length = 1;
                 if byte == b'{' && name.ends_with("_by_lua_block") {
                     length = lua_block_length(rest);
+                    // Collapse white space, so that indentation is no difference between files.
                     let code: Vec<_> = rest[..length].split_whitespace().collect();
                     words.push(code.join(" "));
                 } else if byte == b'{' {

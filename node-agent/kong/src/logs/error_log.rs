@@ -107,7 +107,7 @@ impl ErrorLog {
     /// The errors that any process has logged since the last call. Use it only for a Kong without
     /// clients, because they could forge entries.
     pub fn poll(&mut self) -> Vec<LoggedError> {
-        self.poll_where(|_| true)
+        self.poll_where(|_any_pid| true)
     }
 
     /// The errors that `master` and its children have logged since the last call.
@@ -140,7 +140,8 @@ pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
         .process_message()?
         .strip_prefix("worker process ")?
         .split_once(" exited ")?;
-    if entry.pid != master || how == "with code 0" {
+    let is_clean_exit = how == "with code 0";
+    if entry.pid != master || is_clean_exit {
         return None;
     }
     Some(Crash {
@@ -232,6 +233,7 @@ pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
             Some(LoggedError::WorkerInit(message()))
         }
         Level::Error if starts_with(phrases::RUNTIME_ERROR) => {
+            // `kong` is the name of the proxy's `server` block in nginx.
             let is_of_proxy = entry.context.contains(", server: kong,");
             (!is_of_proxy).then(|| LoggedError::Runtime(message()))
         }

@@ -36,6 +36,7 @@ pub async fn wait_until_connected(tree: &ProcessTree) {
 
 /// Whether Kong has a broker, and the serving workers have not accepted all of its clients.
 fn is_any_client_missing(tree: &ProcessTree) -> bool {
+    // If the master has ended, there is nothing to wait for.
     let Ok(master) = Process::new(tree.master.pid) else {
         return false;
     };
@@ -48,6 +49,7 @@ fn is_any_client_missing(tree: &ProcessTree) -> bool {
         // Nothing can be seen, so wait for the full time.
         return true;
     };
+    // The sockets may all be those of other Kongs. A master holds its own broker's listener.
     let has_broker = sockets
         .iter()
         .any(|socket| masters_sockets.contains(&socket.inode));

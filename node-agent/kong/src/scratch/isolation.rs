@@ -169,6 +169,7 @@ struct Isolation<'a> {
 impl Isolation<'_> {
     /// The file's text with its includes inlined and its directives rewritten.
     fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
+        // The limit ends a cycle of includes.
         let mut text = if depth <= MAX_DEPTH {
             read(path)
         } else {

@@ -130,6 +130,7 @@ impl Rehearser<'_> {
 
         let seem_to_differ = !verdict.suspects.is_empty() || verdict.has_failures();
         if seem_to_differ {
+            // `suspects` are the requests whose results seem to differ.
             let thorough = usual.repeating(&verdict.suspects);
             let rerun_former = self.run_and_stop(Some(former_kong), former, &thorough);
             let rerun_new = async {
@@ -184,6 +185,7 @@ impl Rehearser<'_> {
         .await
     }
 
+    /// Like [`Self::run`], and then stops the Kong. Without a `used` Kong, both start a new one.
     async fn run_and_stop(
         &self,
         used: Option<RehearsalKong>,

@@ -129,6 +129,7 @@ impl Source for Store {
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
         let (kind, parent) = match query {
             Query::All(kind) => (kind, None),
+            // This also asks for all routes; it only hints that the visitor will stop early.
             Query::FirstRoutes => (Kind::Routes, None),
             Query::RoutesOfService(id) => (Kind::Routes, Some(id)),
             Query::AclsOfConsumer(id) => (Kind::Acls, Some(id)),

@@ -198,6 +198,7 @@ impl Kong {
                 format!("the server of {} {reason}", server.plugin),
             ))
         };
+        // A control plane runs no server.
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
@@ -223,6 +224,7 @@ impl Kong {
 /// Finds `plugin` in the output of a server's query command.
 fn find_in_dump(dump: &str, plugin: &str) -> Option<Value> {
     let dump: Value = serde_json::from_str(dump).unwrap_or_default();
+    // The output is an object with the list `Plugins`, or the bare list.
     let plugins = dump.get("Plugins").unwrap_or(&dump).as_array();
     plugins?
         .iter()

@@ -77,7 +77,8 @@ impl Output {
         self.lines.push(line.into());
     }
 
-    /// Sets the line of Kong's first process. It comes last, because that process flushes last.
+    /// Sets a line that comes after all others. The real `kong` runs as more than one process, and
+    /// the one that starts first flushes its output last.
     pub fn print_last(&mut self, line: String) {
         self.trailer = Some(line);
     }

@@ -59,6 +59,7 @@ fn convert(value: &LuaValue, array_marker: &Table, depth: usize) -> Result<Value
         return Err(mlua::Error::runtime("Cannot serialise, excessive depth"));
     }
     Ok(match value {
+        // `ngx.null` is a light userdata.
         LuaValue::Nil | LuaValue::LightUserData(_) => Value::Null,
         LuaValue::Boolean(flag) => Value::Bool(*flag),
         LuaValue::Integer(integer) => Value::Number((*integer).into()),
@@ -143,5 +144,6 @@ fn to_number(number: f64) -> Number {
         #[allow(clippy::cast_possible_truncation)]
         return Number::from(number as i64);
     }
+    // JSON has no NaN and no infinity; they become 0.
     Number::from_f64(number).unwrap_or_else(|| Number::from(0))
 }

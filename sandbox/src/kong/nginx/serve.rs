@@ -69,6 +69,7 @@ pub fn start(
                 .await
         });
     }
+    // Only the servers keep senders, so the loop below ends with the last of them.
     drop(jobs);
 
     let node = Rc::clone(node);

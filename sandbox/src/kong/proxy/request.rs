@@ -221,6 +221,7 @@ impl LuaRequest {
         if let Some(status) = self.status() {
             parts.status = status;
         }
+        // The table has all headers (see `store_response`), except those that plugins removed.
         parts.headers.clear();
         self.apply_headers(&mut parts.headers);
         if body_changed {

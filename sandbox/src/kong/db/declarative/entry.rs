@@ -66,6 +66,7 @@ impl Entry {
             .iter()
             .filter_map(|name| fields.remove(*name).map(|list| (*name, list)));
         let lists = lists.collect();
+        // Kong allows these two in every entity, and ignores them.
         fields.remove("_comment");
         fields.remove("_ignore");
         if !fields.contains_key("id") {

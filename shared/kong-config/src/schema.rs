@@ -219,6 +219,8 @@ impl Field {
         self.auto || (self.encrypted && self.kind == Kind::String && self.default.is_some())
     }
 
+    /// Kong has no mark for secrets, so a field counts as one if it is encrypted or may come from a
+    /// vault.
     pub fn is_secret(&self) -> bool {
         self.encrypted || self.referenceable
     }

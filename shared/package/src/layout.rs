@@ -150,6 +150,7 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
     let other_folders: Vec<&str> = candidates
         .iter()
         .map(|other| other.folder.as_str())
+        // The empty folder is the tree's root, which would claim every file.
         .filter(|folder| !folder.is_empty() && *folder != chosen.folder)
         .collect();
     let plugin = extract_plugin(tree, &search, &query, &rockspecs, chosen, &other_folders)?;
@@ -210,6 +211,7 @@ fn extract_plugin(
         rockspec,
         base_dir,
     } = plugin_files::list_sources(&tree, search, rockspecs, chosen)?;
+    // A rockspec has a `refusal` if its build or its hooks would run commands.
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }

@@ -107,7 +107,8 @@ const CONSEQUENCES: &[(Code, Code)] = &[
 /// Lists the problems, worst first. Nodes that have the same problem share one entry.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let mut items = find_problems(view);
-    // `kctl doctor` does not count these as problems, because Kong itself works.
+    // Add the nodes on which kctl cannot see the statuses of responses. `find_problems` omits them,
+    // because Kong itself works and so `kctl doctor` must not count them.
     items.extend(view.nodes.iter().filter_map(unseen::find_unseen_statuses));
     let node_code_pairs = items
         .iter()

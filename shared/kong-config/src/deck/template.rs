@@ -114,6 +114,7 @@ pub(super) fn render(
             }
         };
 
+        // The placeholder was not checked against the limit, so it may exceed what is left.
         bytes_left -= value.len().min(bytes_left);
         expression_lines.insert(at.line);
         out.push_value(&value);

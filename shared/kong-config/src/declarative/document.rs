@@ -88,6 +88,7 @@ impl<'a> Document<'a> {
                 });
             }
         }
+        // The text has no document: it is empty, or has only comments.
         Ok(Self {
             text,
             value: Value::Null,
@@ -264,6 +265,7 @@ impl Loader<'_> {
         match style {
             // A value that is left out gets an empty range right after its key.
             ScalarStyle::Plain { implicit: true, .. } => (Value::Null, previous_end..previous_end),
+            // Without quotes or the tag `!!str`, it may be a number, a boolean or null.
             ScalarStyle::Plain { .. } if tag.and_then(Tag::core_suffix) != Some("str") => {
                 (parse_unquoted(text), range)
             }

@@ -38,7 +38,7 @@ impl Question {
         let index = Index::new(&kong.objects);
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
-        // A listing comes without a request.
+        // A question that only lists the configurations has no request to compare.
         if let Some(listing) = &self.list {
             return Answer {
                 listed: listing.list_configs(&self.stored, kong, &index),
@@ -87,14 +87,19 @@ impl Question {
         }
     }
 
-    /// Follows renamed objects, and forgets entries whose planned id another tool has taken.
+    /// Updates the entries' references to objects that were renamed in Kong.
+    ///
+    /// Also forgets an entry if another tool has created an entity with its id before kctl could.
+    /// That can happen because ids are derived from plugin and scope.
     fn align_with_kong(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
         let current_set = self.stored.align_with_kong(kong);
-        let lost_ids = &self.stored.owned - &current_set.owned;
+        let taken_ids = &self.stored.owned - &current_set.owned;
         self.stored = current_set;
         self.stored
-            .forget(|entry| entry.id.as_ref().is_some_and(|id| lost_ids.contains(id)));
+            .forget(|entry| entry.id.as_ref().is_some_and(|id| taken_ids.contains(id)));
 
+        // A request that restores an earlier revision may use old names too. Its `parents` have the
+        // ids of those objects.
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
         }
@@ -206,7 +211,7 @@ impl Question {
         for Change { id, action, .. } in &comparison.changes {
             set.changed.insert(id.clone());
             if *action == Action::Delete {
-                // kctl deletes only entities that it owns.
+                // The set records a deletion as an id that is in `owned` but has no entry.
                 set.owned.insert(id.clone());
             } else if !live_rows.contains_key(id.as_str()) {
                 set.created.insert(id.clone());

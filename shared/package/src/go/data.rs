@@ -68,6 +68,7 @@ impl DataFiles {
                         data.packed.insert(relative.to_owned(), bytes);
                     }
                     Err(fault) if is_declared => return Err(fault),
+                    // kctl only guessed that the file is needed, so it does not fail the packing.
                     Err(_) => {
                         data.left_out.insert(source_path.to_owned());
                     }
@@ -140,7 +141,7 @@ impl Candidate<'_> {
             .args()
             .iter()
             .filter_map(|arg| arg.rsplit('=').next());
-        // An excluded candidate may itself be a folder around the argument.
+        // The second test is for a candidate that is a whole folder, with the named file inside.
         values.any(|value| {
             covers(value, self.relative) || covers(self.relative, value.trim_start_matches("./"))
         })
@@ -155,6 +156,8 @@ impl Candidate<'_> {
     /// Whether the user should hear that it is left out.
     fn may_be_missed(&self) -> bool {
         match self.file {
+            // Such files, hidden ones for example, are left out on purpose. Only the file with the
+            // server's options is worth a warning.
             OtherFile::Excluded => self.relative == SERVER_FILE,
             _ => !is_build_file(self.relative),
         }
@@ -201,6 +204,7 @@ pub(super) fn is_data_path(path: &str) -> bool {
 
 /// Where a placed executable runs: among its data files, if it has some.
 pub fn working_dir(executable: &Path) -> &Path {
+    // One entry is the executable itself.
     let has_data = |dir: &&Path| fs::read_dir(dir).is_ok_and(|entries| entries.count() > 1);
     executable
         .parent()

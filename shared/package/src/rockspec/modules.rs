@@ -131,6 +131,7 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
         Key::Index(_) => match path::split_plugin_path(file) {
             Some(place) => plugin_module_name(place),
             None => {
+                // Outside `kong/plugins`, the path does not show where the module's name begins.
                 spec.unnamed_files.push(file.to_owned());
                 return;
             }

@@ -54,7 +54,8 @@ message! {
         change: difference.change.clone(),
     }
     from_wire(proto) {
-        // A word of a newer agent must not make its whole status invalid.
+        // A newer agent may send an unknown severity or kind. Fall back to a known one, so that its
+        // whole status does not become invalid.
         severity: Severity::parse(&proto.severity).unwrap_or(Severity::Warning),
         kind: DifferenceKind::parse(&proto.kind).unwrap_or(DifferenceKind::Status),
         place: sanitize_line(&proto.place),

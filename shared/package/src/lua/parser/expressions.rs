@@ -96,6 +96,7 @@ impl<'a> Parser<'a, '_> {
             // In `a = b = 1`, the value of `a` is missing.
             _ if self.is_at_name() && self.peek(1) != "=" => self.read_path(),
             _ => {
+                // No operand begins here. Note the syntax error, and go on with a placeholder.
                 self.syntax = Syntax::Guessed;
                 self.add(Kind::Unknown)
             }
@@ -127,8 +128,10 @@ impl<'a> Parser<'a, '_> {
         let before = [self.peek(-3), self.peek(-2)];
         let after = [self.peek(0), self.peek(1)];
         match (before, after) {
+            // `type(x)` and `x = x or …` expect that there may be no value.
             (["type", "("], [")", _]) => Access::Probe,
             ([target, "="], ["or", _]) if target == name => Access::Probe,
+            // `x == nil`, `if x then` and the like only test the value.
             (_, ["==" | "~=", "nil"]) => Access::Test,
             (
                 [_, "if" | "elseif" | "not" | "and" | "=" | "(" | "return"],

@@ -127,7 +127,8 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
             }
             let view = publisher.view(|sources| {
                 let operation = sources.state.operations.get(&id)?;
-                Some(sources.operation_outline(operation, None))
+                let listed_node = None;
+                Some(sources.operation_outline(operation, listed_node))
             });
             if let Some(view) = view {
                 enqueue(Event::ended(&view));

@@ -100,20 +100,21 @@ pub(super) fn resolve(
         progress_deadline_ms: policy.progress_deadline_ms,
         pause_after: parse_pause_after(&policy.pause_after, wave_count)?,
         on_failure: parse_on_failure(kind, &policy.on_failure)?,
-        stop_after: None,
         traffic: if policy.no_traffic_check {
             TrafficCheck::Off
         } else {
             TrafficCheck::Enforce
         },
         probes: parse_probes(kind, &policy.probes)?,
-        urgent: false,
         accept: parse_accepted(&policy.accept)?,
+        waves,
+        // A `RolloutPolicy` has none of these. Admission sets them later where they apply.
+        stop_after: None,
+        urgent: false,
         configs_gone: false,
         purpose: Purpose::Change,
         rehearsal_only: false,
         drops_values: false,
-        waves,
     })
 }
 

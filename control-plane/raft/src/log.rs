@@ -27,6 +27,8 @@ use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
 const ENTRY_PREFIX: &[u8] = b"e";
+/// The common prefix of the three keys below.
+const METADATA_PREFIX: &[u8] = b"m/";
 const VOTE_KEY: &[u8] = b"m/vote";
 const PURGED_KEY: &[u8] = b"m/purged";
 const COMMITTED_KEY: &[u8] = b"m/committed";
@@ -174,7 +176,7 @@ pub(super) fn initial_records(purged: LogId, vote: Vote) -> io::Result<Vec<DiskW
 
 fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
     let mut memory = InMemoryLog::default();
-    for (key, value) in disk.scan(b"m/")? {
+    for (key, value) in disk.scan(METADATA_PREFIX)? {
         match key.as_slice() {
             VOTE_KEY => memory.vote = Some(decode(&value)?),
             PURGED_KEY => memory.purged = Some(decode(&value)?),

@@ -273,6 +273,7 @@ impl MemberIdentity {
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`,
     /// `CERTIFICATE_INVALID`.
     pub fn reissue_if_unusable(&self) -> Result<(), Fault> {
+        // The operator is responsible for the names in a configured certificate.
         let has_right_host_names = self.config.tls.cert_file.is_some()
             || CertificateNames::from_config(&self.config)?
                 .match_certificate(&self.keys.material());
@@ -293,6 +294,7 @@ impl MemberIdentity {
                     "keep the http:// addresses, start all members, then: kctl cluster encrypt",
                 ))
             }
+            // Without an authority, the member cannot issue a certificate, and keeps what it has.
             None => Ok(()),
         }
     }
@@ -430,6 +432,7 @@ impl MemberIdentity {
             state
                 .access
                 .issuer()
+                // A chain ends with the certificate of the authority that issued it.
                 .is_some_and(|issuer| material.chain.ends_with(issuer))
         });
         let needs_new_certificate = !has_current_issuer

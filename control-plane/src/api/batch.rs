@@ -95,6 +95,7 @@ impl Api {
         })?;
         self.publisher
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
+        // A dry run that rehearses sends test requests on a node, so it needs real operations.
         let only_plans = request.dry_run && !request.rehearse;
         self.start_batch(batch, decisions, only_plans).await
     }
@@ -174,6 +175,7 @@ impl Api {
         }
 
         let planned = operations.clone();
+        // A dry run uploads no release, and the state machine would reject an unknown one.
         let can_apply = !dry_run || planned.iter().all(|plan| self.is_uploaded(plan));
         if can_apply && !planned.is_empty() {
             self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
@@ -183,6 +185,7 @@ impl Api {
         let mut responses = Vec::new();
         for AdmittedPart { operation, note } in parts {
             let Some(id) = operation else {
+                // A response without an operation tells the client that there is nothing to do.
                 responses.push(v1::OperationAccepted::default());
                 continue;
             };

@@ -1,8 +1,8 @@
 //! Decides on the undo of a plugin, and first clears away an operation that blocks it.
 //!
 //! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the
-//! undo aborts that operation instead (I24: an undo that ends harm does not wait). It always ends a
-//! dry run.
+//! undo aborts that operation instead (invariant I24 in ARCHITECTURE.md: an undo that ends harm
+//! does not wait). A dry run that blocks the undo is ended even without harm.
 
 use std::time::Duration;
 
@@ -84,6 +84,8 @@ impl Api {
         }
     }
 
+    /// Waits for at most [`OPERATION_END_TIMEOUT`]. Admission rejects the undo if that was too
+    /// short.
     async fn wait_for_end(&self, operation: &OperationId) {
         let mut applied = self.consensus.watch_applied();
         let is_running = || {

@@ -23,8 +23,9 @@ use crate::ViewSources;
 struct Blindness<'a> {
     /// All blind spots of the first of these nodes, with their causes.
     causes: BTreeMap<Unseen, &'a str>,
-    /// Empty if every node of the change has this blind spot.
     nodes: Vec<&'a str>,
+    /// Every reporting node of the change has this blind spot, so the warning names none.
+    affects_all_nodes: bool,
 }
 
 impl Blindness<'_> {
@@ -32,7 +33,7 @@ impl Blindness<'_> {
         if self.causes.is_empty() {
             return None;
         }
-        let place = if self.nodes.is_empty() {
+        let place = if self.affects_all_nodes {
             String::new()
         } else {
             format!("{}: ", join_names(&self.nodes))
@@ -78,7 +79,7 @@ impl<'a> ViewSources<'a> {
         if !is_checked || nodes.is_empty() || self.installs_unused_plugin(operation) {
             return None;
         }
-        // A removal deletes configurations, and sends no probes.
+        // A removal deletes configurations, which affects the whole group. It sends no probes.
         if operation.kind == OperationKind::Remove {
             return self.warn_of_blind_group(&operation.group);
         }
@@ -138,16 +139,14 @@ impl<'a> ViewSources<'a> {
             {
                 let blindness = by_gravest.entry(gravest).or_insert_with(|| Blindness {
                     causes: spots.into_iter().collect(),
-                    nodes: Vec::new(),
+                    ..Blindness::default()
                 });
                 blindness.nodes.push(node.as_str());
             }
         }
 
         let mut blindness = by_gravest.into_values().next().unwrap_or_default();
-        if blindness.nodes.len() == reports.len() {
-            blindness.nodes.clear();
-        }
+        blindness.affects_all_nodes = blindness.nodes.len() == reports.len();
         blindness
     }
 }

@@ -115,8 +115,9 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     None
 }
 
-/// Whether the agent's report follows a spec that is at least as new as `grant`. A spec with the
-/// same content as the one before is not sent again, so an equal hash counts too.
+/// Whether the agent's report follows a spec (its desired state) that is at least as new as
+/// `grant`, the log position that replaced it as applier. A spec with the same content as the one
+/// before is not sent again, so an equal hash counts too.
 fn has_seen_grant(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
     status.observed_generation >= grant.index || status.spec_hash == node_spec(state, node).hash()
 }

@@ -28,6 +28,9 @@ use crate::state::operation::{
     TrafficCheck, Verdict,
 };
 
+/// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
+const UNCOUNTED_CONFIGS: u32 = 0;
+
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
@@ -73,6 +76,7 @@ struct Rank {
     /// How many rehearsals of the batch went to another node, or cannot run on this one.
     missed_rehearsals: usize,
     suitability: Suitability,
+    /// Some preflight of the batch would otherwise start no scratch Kong on this node.
     needs_extra_scratch_kong: bool,
 }
 
@@ -188,6 +192,7 @@ pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Opt
 /// was excused or has gone, or a dry run has lost its only node.
 pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
+    // `Unstage` only deletes the files afterwards, so it may have no nodes.
     let has_lost_only_node =
         operation.policy.rehearsal_only && step.kind != StepKind::Unstage && step.nodes.is_empty();
     let failure = if has_lost_only_node {
@@ -259,8 +264,10 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     let Some(rehearsal) = rehearsal_in(round, step).filter(|it| it.report().is_none()) else {
         return WaveGate::Pass;
     };
+    // The chosen node has finished its preflight without a report, so none will come.
     if !rehearsal.needs_node(step) {
-        let report = RehearsalReport::not_rehearsed(0, "the node's agent sent no report");
+        let report =
+            RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, "the node's agent sent no report");
         return WaveGate::Propose(conclude_command(round, rehearsal.rehearser(), report));
     }
     if let Some(node) = find_unheard_node(round, step) {
@@ -276,7 +283,7 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
         // `plan_assignment` gives the rehearsal to that node, once the rest of the batch is ready.
         Ok(_) => WaveGate::Wait,
         Err(obstacle) => {
-            let report = RehearsalReport::not_rehearsed(0, obstacle.reason());
+            let report = RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, obstacle.reason());
             WaveGate::Propose(conclude_command(round, None, report))
         }
     }

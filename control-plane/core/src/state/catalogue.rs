@@ -198,14 +198,15 @@ pub(super) fn register_release(
         new_signatures.retain(|signature| has_room_for_signature(state, &release, signature));
     }
 
-    // Any other content of this version is replaceable, or the check above had failed.
+    // Drop what dry runs have left under this version. `ensure_same_content` has checked that none
+    // of them still runs.
     state.releases.retain(|digest, other| {
         let has_same_version = other.plugin == release.plugin && other.version == release.version;
         !(other.provisional && has_same_version && *digest != release.digest)
     });
 
     replace_provisional_record(state, at, &release);
-    // Any other record of the same files stays, even if it has another version.
+    // If these files are registered already, keep that record, even if it has another version.
     let stored = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
         retained: false,

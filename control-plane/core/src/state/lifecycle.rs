@@ -71,7 +71,8 @@ pub(super) fn start(
     };
     state.requests.insert(operation.request_id.clone(), record);
 
-    // A client of the API may install what a dry run has uploaded.
+    // A release that only dry runs have used is *provisional*, and may be replaced. A client of the
+    // API may install it without a new upload, which makes it permanent.
     if !operation.policy.rehearsal_only
         && let Some(release) = state.releases.get_mut(&operation.release)
     {
@@ -267,6 +268,7 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
         .iter()
         .position(|step| step.kind == StepKind::Attach)
     else {
+        // Without that step, the operation must bring no configurations to re-create.
         return operation.entities.is_empty() && operation.saved.is_empty();
     };
 
@@ -349,7 +351,7 @@ pub(super) fn end(
 
 /// Records the result of the operation in the group, and releases the lock on the plugin.
 fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
-    // A mere rehearsal leaves the group as a rollback does.
+    // A dry run (`rehearsal_only`) installs nothing, so it is recorded like a rollback.
     let succeeded = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
     if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
         // Keep the release in the catalogue for a later undo.

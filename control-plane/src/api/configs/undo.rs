@@ -125,6 +125,7 @@ impl Api {
 fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoTarget> {
     let revisions = &state.groups.get(group)?.configs.revisions;
     let newest = revisions.last()?;
+    // The first revision has no predecessor. Its undo returns to no managed configurations.
     if to == UNSPECIFIED && newest.number == 1 {
         return Some(UndoTarget {
             number: 0,

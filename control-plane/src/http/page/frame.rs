@@ -18,8 +18,8 @@ use crate::http::sse;
 use crate::http::state::HandlerState;
 use crate::http::viewer::Viewer;
 
-/// A live page is rendered again after this time at the latest, for what it shows besides the
-/// status.
+/// A live page is rendered again whenever the cluster's status changes, and after this time at the
+/// latest, because it also shows data that the status lacks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The entries of the navigation: name and address.
@@ -191,10 +191,11 @@ pub(super) fn static_page(request: &PageRequest, rendered: Result<Content, Fault
 
 /// A page that says why a request was rejected.
 pub(in crate::http) fn error_page(shared: &HandlerState, fault: &Fault) -> Response {
+    let path_of_no_section = "";
     Content::or_error_page(Err(fault.clone())).to_response(
         shared,
         &Viewer::default(),
-        "",
+        path_of_no_section,
         Updates::Never,
     )
 }

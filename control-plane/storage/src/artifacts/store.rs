@@ -132,6 +132,7 @@ impl FileStore {
     }
 
     fn write(&self, digest: &Digest, blob: &Blob) -> io::Result<()> {
+        // The file is needed again, so a running sweep must not delete it.
         self.lock_marks().remove(digest);
         if self.has(digest) {
             return Ok(());
@@ -264,7 +265,8 @@ impl Artifacts {
             .await
     }
 
-    /// Keeps the sweep's `turn` until the work is done, even if the caller is cancelled.
+    /// Deletes those of `releases` that are still marked. `turn` is the lock that allows one sweep
+    /// at a time. It is held until the work is done, even if the caller is cancelled.
     pub(super) async fn delete_marked(
         &self,
         releases: BTreeSet<Digest>,

@@ -23,7 +23,7 @@ use crate::state::operation::{Accepted, Phase};
 /// For this long after a change, a node is compared with the time before it.
 pub const AFTER_CHANGE_MS: u64 = 600_000;
 /// Responses to clients that are older than this say nothing about the present.
-const MAX_ANSWER_AGE_MS: u64 = 30_000;
+const MAX_RESPONSE_AGE_MS: u64 = 30_000;
 /// A crash is shown for this long, unless Kong reloads.
 const MAX_CRASH_AGE_MS: u64 = 300_000;
 const MIB: u64 = 1 << 20;
@@ -128,7 +128,7 @@ fn find_rises(
     let last_change = changes.iter().copied().max().unwrap_or_default();
     let from = relevant_from
         .max(last_change)
-        .max(now.minus_ms(MAX_ANSWER_AGE_MS));
+        .max(now.minus_ms(MAX_RESPONSE_AGE_MS));
 
     // Compare the traffic since `from` with the traffic before each change, not only the last: the
     // traffic before the last change may already show the harm of an earlier one.
@@ -138,6 +138,7 @@ fn find_rises(
             node,
             at,
             from,
+            // Compare the node only with its own past, not with other nodes.
             peers: &[],
         };
         for finding in verdict::judge(change) {

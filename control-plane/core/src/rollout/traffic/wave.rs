@@ -299,8 +299,8 @@ impl WaveWatch<'_> {
                 .is_some_and(|grant| round.answer(node, grant).is_none());
             return self.is_plugin_in_use && is_report_pending;
         };
+        // The agent reports no time for a node that it knows to be idle. No traffic will come.
         let Some(watched_ms) = watch.watched_ms else {
-            // The node is known to be idle.
             return false;
         };
 

@@ -40,6 +40,10 @@ enum Verb {
 }
 
 impl PluginAction {
+    fn targets_all_nodes(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
     async fn send(
         &self,
         request: &PageRequest,
@@ -51,7 +55,7 @@ impl PluginAction {
         let plugin = request.name.clone();
         let group = self.group.clone();
         let target = Some(Target {
-            all_nodes: self.nodes.is_empty(),
+            all_nodes: self.targets_all_nodes(),
             nodes: self.nodes.clone(),
         });
 
@@ -111,7 +115,7 @@ impl PluginAction {
 
     fn describe_undo(&self, name: &str, plan: &OperationView) -> String {
         let group = &self.group;
-        let nodes = if self.nodes.is_empty() {
+        let nodes = if self.targets_all_nodes() {
             "all nodes".into()
         } else {
             join_names(&self.nodes)
@@ -134,7 +138,7 @@ impl PluginAction {
 
     /// Adds the options that select the same nodes and group.
     fn add_target(&self, mut command: SuggestedCommand) -> SuggestedCommand {
-        if self.nodes.is_empty() {
+        if self.targets_all_nodes() {
             command = command.all_nodes();
         }
         for node in &self.nodes {

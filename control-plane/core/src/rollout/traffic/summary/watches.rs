@@ -164,7 +164,8 @@ fn describe_whole_nodes(
     errors: Option<String>,
     route_clauses: &[String],
 ) -> String {
-    // A watch begins only with the proof, whereas routes are counted from the reload.
+    // A watch begins only once the node is verified, whereas routes are counted from the reload.
+    // Take the larger count, so that the total is not below that of the routes.
     let watched: u64 = watches.iter().filter_map(|watch| watch.requests).sum();
     let requests = if route_clauses.is_empty() {
         watched
@@ -178,6 +179,7 @@ fn describe_whole_nodes(
         (Some(no_traffic), Some(errors)) => format!("{no_traffic}, {errors}"),
         (None, errors) => {
             let requests = match requests {
+                // A counted 0 is `missing_traffic`, so here an agent could not count.
                 0 => "requests not counted (no access log or Status API)".to_owned(),
                 requests => describe_all_requests(requests, route_clauses),
             };

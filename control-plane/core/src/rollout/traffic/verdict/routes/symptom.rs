@@ -11,7 +11,7 @@ use crate::rollout::traffic::verdict::finding::Harm;
 use crate::rollout::traffic::verdict::shares::describe_rise;
 use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
 
-/// The slowest answer in this many does not count for a route's usual time.
+/// A route's usual time ignores the slowest tenth of its answers.
 const OUTLIER_ONE_IN: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,8 @@ impl Symptom {
         let limit_ms = find_slow_limit_ms(usual_ms as f64) as u64;
         let new_ms = since.mean_time_ms().filter(|ms| *ms >= limit_ms)?;
 
-        // Prefer the first bound above the limit. But the new time may lie between the two.
+        // Count an answer as slow from the first bound at or above the limit. If the new mean is
+        // below that bound, the count would miss the rise, so take the last bound that it reaches.
         let above_limit = TIME_BOUNDS_MS.partition_point(|bound| u64::from(*bound) < limit_ms);
         let reached = TIME_BOUNDS_MS
             .iter()
@@ -69,10 +70,9 @@ impl Symptom {
 
     /// Names the harm, given the answers since the change.
     pub fn harm_in(self, since: RouteCounts) -> Harm {
+        let is_mostly_upstream = since.upstream_errors >= since.server_errors.div_ceil(2);
         match self {
-            Self::ServerErrors if since.upstream_errors >= since.server_errors.div_ceil(2) => {
-                Harm::UpstreamErrors
-            }
+            Self::ServerErrors if is_mostly_upstream => Harm::UpstreamErrors,
             Self::ServerErrors => Harm::ServerErrors,
             Self::Rejections => Harm::Rejections,
             Self::Admissions => Harm::Admissions,

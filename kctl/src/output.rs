@@ -117,7 +117,8 @@ impl Printer {
         self.print_data(value, name, || adapt_suggestions(&text()))
     }
 
-    /// Like [`Self::print_value`], and breaks long lines. Not for a text that has a token.
+    /// Like [`Self::print_value`], and breaks long lines. Not for a text with an access token,
+    /// which users and scripts have to copy from one line.
     pub fn print_report<T: Serialize>(
         &self,
         value: &T,
@@ -159,6 +160,7 @@ impl Printer {
         match self.format {
             Format::Jsonl => self.print_text(&prefix_lines("", values.iter().map(to_json))),
             Format::Name => self.print_text(&prefix_lines("", values.iter().map(name))),
+            // `-o name` is handled above, so the name is not used.
             format => self.print_data(&values, "", || {
                 self.render_table(&table(format == Format::Wide))
             }),

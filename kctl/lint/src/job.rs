@@ -12,6 +12,7 @@ use super::target::KongTarget;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {
+    /// Lints the plugin.
     Plugin(PluginJob),
     /// Loads handler and schema, and describes them.
     Inspect(PluginJob),
@@ -60,8 +61,8 @@ pub enum ChildMessage {
     Inspected(String),
     /// The values of a rockspec, or the code and message of its error.
     Rockspec(Result<RockspecGlobals, (Code, String)>),
-    /// The verdict is complete, and only slips follow. If the child dies now, the plugin is not
-    /// the cause.
+    /// The checks of loading are complete. Only the search for likely typos (*slips*) follows. It
+    /// runs none of the plugin's code, so if the child dies now, the plugin is not the cause.
     Judged,
     /// The last line of a complete output.
     Done,

@@ -60,11 +60,11 @@ impl WaitThrottle {
 
     /// For a command without progress bars: on a terminal, it prints ordinary waits at once too.
     pub fn without_bars(timeout: Option<Duration>) -> Self {
-        Self::new(if io::stderr().is_terminal() {
-            Some(Duration::ZERO)
-        } else {
-            timeout
-        })
+        let mut throttle = Self::new(timeout);
+        if io::stderr().is_terminal() {
+            throttle.max_silence = Duration::ZERO;
+        }
+        throttle
     }
 
     /// Notes that the command has printed progress.
@@ -89,6 +89,7 @@ impl WaitThrottle {
         let has_new_cause =
             self.printed
                 .insert(PrintedWait::new(stage, &reason, Detail::Message(cause)));
+        // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.
         is_due || (has_new_cause && reason != Code::IN_PROGRESS)
     }
 

@@ -300,7 +300,8 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
             &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"),
         );
     }
-    plan.add_start_steps(machine, Service::Agent, facts.is_running, None);
+    let as_root = None;
+    plan.add_start_steps(machine, Service::Agent, facts.is_running, as_root);
 
     if kong_unit.is_none() {
         plan.warnings.push(format!(

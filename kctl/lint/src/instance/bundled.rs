@@ -12,8 +12,9 @@ use super::{SINGLETONS, ensure_no_singleton, find_module, rebuild, unsupported};
 
 pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
     let original = loaded.package.plugin.clone();
-    // On an older Kong, a user's own plugin may have the name of one that came later.
-    // None of those has tables.
+    // A user's own plugin may have the name of one that only newer Kongs bundle. None of those has
+    // tables (`daos`). So a plugin with such a name and with tables is no copy, and Kong has no
+    // original that could provide its singletons.
     if original.is_always_bundled() || find_module(&loaded.package, "daos").is_none() {
         loaded.package = leave_out_singletons(&loaded.package)?;
     } else {
@@ -49,6 +50,7 @@ fn leave_out_singletons(package: &Package) -> Result<Package, Fault> {
     })
 }
 
+/// Adds a stub for each required module that the copy lacks. The stub loads that of the `original`.
 fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<Package, Fault> {
     let plugin = &package.plugin;
     let required = list_required_modules(package);
@@ -62,7 +64,8 @@ fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<P
     );
 
     for module in required.iter().filter(is_missing) {
-        // Kong's module would require Kong's version of a patched helper.
+        // Kong's module would require Kong's own helpers, and so bypass a patched one. Stubs are
+        // therefore safe only if the copy has no Lua besides its handler and schema.
         let mut own_files = package.files.iter().map(|file| file.entry.path.as_str());
         if let Some(helper) = own_files.find(|path| {
             path.ends_with(".lua") && !matches!(module_name(path).as_str(), "handler" | "schema")

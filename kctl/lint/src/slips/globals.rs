@@ -63,6 +63,7 @@ pub fn check_file<'a>(
                 };
                 usages.entry(name).or_insert(first).count += 1;
             }
+            // Any name may be defined in such a file, so report none.
             _ if changes_environment(program, flow, node) => return Vec::new(),
             _ => {}
         }

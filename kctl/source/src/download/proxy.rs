@@ -26,6 +26,7 @@ pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec
     let hosts = exceptions
         .split([',', ' ', '\t'])
         .map(|host| host.trim_matches('.'));
+    // For curl, `*` is a wildcard only as the whole value, not as an item of a list.
     let hosts: Vec<&str> = hosts.filter(|host| !matches!(*host, "" | "*")).collect();
     let exceptions = NoProxy::from_string(&hosts.join(",").to_ascii_lowercase());
 

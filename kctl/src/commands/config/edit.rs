@@ -93,6 +93,7 @@ async fn strip_config_prefix(
         return Ok(stripped);
     }
 
+    // Find out whether the schema has that field: preview a configuration that sets it.
     let request = ConfigsRequest {
         group: args.group.group.clone(),
         configs: vec![PluginConfig {
@@ -223,6 +224,8 @@ async fn find_named_configs(
         let mut configs = existing
             .iter()
             .filter_map(|view| Some((view, view.config.as_ref()?)));
+        // Match only ids and instance names here. A plugin's name may fit several configurations,
+        // so it is looked up with its exact scope below.
         let identified = configs.find(|(_, config)| {
             has_name(config, id) && config.plugin != id && matches_scope(config, &args.scope)
         });

@@ -105,6 +105,7 @@ fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
 }
 
 fn render_row(entry: &Entry) -> String {
+    // Only the linter's codes have a level, and only their table has that column.
     let level = kctl_lint::default_level(&entry.code)
         .map(|level| format!(" {level} |"))
         .unwrap_or_default();

@@ -90,6 +90,7 @@ pub async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<Re
 /// The plugin in the default group, else in the other groups if they agree on its release.
 fn find_in_any_group(mut plugins: Vec<PluginView>, name: &str) -> Result<PluginView, Fault> {
     plugins.retain(|plugin| plugin.name == name);
+    // The default group comes first, because `false` sorts before `true`.
     plugins.sort_by_key(|plugin| plugin.group != "default");
     match plugins.first() {
         None => Err(Fault::new(

@@ -71,6 +71,7 @@ pub async fn run(
                 args.notes || printer.format == Format::Wide,
             ))?;
         }
+        // The formats with a table are handled above, so this one stays empty.
         _ => printer.print_list(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
     }
     if reports.iter().any(|r| r.errors > 0) {
@@ -98,6 +99,7 @@ impl SourceLinter<'_> {
                 let names = self.source.list_plugins(&self.options)?;
                 return names.iter().map(|name| self.lint_by_name(name)).collect();
             }
+            // An unreadable source says nothing about a plugin, so it is no finding.
             Err(fault) if fault.code == Code::SOURCE_UNREADABLE => return Err(fault.into()),
             Err(fault) => {
                 self.report_pack_error(&fault, choice.name.as_deref().unwrap_or_default())?

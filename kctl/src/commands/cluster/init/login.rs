@@ -44,6 +44,7 @@ pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Op
             ca: Some(certificates.trusted.clone()),
             ..stored_context
         })?;
+        // An empty group means that the token is valid for the whole cluster.
         if query::who_am_i(&client)
             .await
             .is_ok_and(|caller| caller.role == Role::Admin && caller.group.is_empty())
@@ -104,9 +105,10 @@ impl Invitations {
                 uses,
                 ..CreateTokenRequest::default()
             };
+            let no_group = "";
             token::create(client, request)
                 .await
-                .map(|new| join_command(role, "", &new.token))
+                .map(|new| join_command(role, no_group, &new.token))
         };
         Ok(Self {
             member_command: create_join_command(JoinRole::Member, MEMBER_TOKEN_USES).await?,

@@ -48,6 +48,8 @@ impl<'a> EntryBatch<'a> {
             Reference::Rock(rock) if rock.name == entry.name => None,
             _ => Some(entry.name.clone()),
         };
+        // `original` is set if the plugin was renamed with `--as`. The source then has it under
+        // that name, and the entry has the new one.
         let choice = PluginChoice {
             instance: original.is_some().then(|| entry.name.clone()),
             name: original.or(name),
@@ -78,7 +80,8 @@ impl<'a> Batches<'a> {
         installed: Option<&Package>,
         mut options: Options,
     ) -> Outcome<&mut EntryBatch<'a>> {
-        // What a person has allowed for one plugin must not spread to the others.
+        // Keep the `--allow-shadow` and `--allow-native` that the installed release needed. Such an
+        // entry gets its own batch, so that they do not spread to other plugins.
         options.load.allow_shadow = installed.is_some_and(release::has_shadows);
         options.load.allow_native = installed.is_some_and(|package| {
             package
@@ -164,6 +167,7 @@ pub fn build_reference(
             directory,
         )?,
     };
+    // If the source leaves the rock's version open, the entry's `version` chooses it.
     if let Reference::Rock(rock) = &reference
         && rock.is_any()
         && let Some(version) = entry.version.as_deref().and_then(RockVersion::parse)

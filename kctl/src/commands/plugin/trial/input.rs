@@ -144,6 +144,7 @@ impl Input {
             releases.push(Release {
                 loaded: plugin.loaded,
                 signatures: BTreeSet::new(),
+                // The trial's Kong always gets the nginx settings that the plugin declares.
                 set_nginx: true,
             });
         }
@@ -160,6 +161,7 @@ fn parse_assignment(word: &Path) -> Option<(String, String)> {
 }
 
 fn parse_probes(args: &ProbeArgs) -> Result<Vec<Probe>, Fault> {
+    // `Probe::parse` takes an empty host and the status 0 for "not given".
     let host = args.probe_host.as_deref().unwrap_or_default();
     let status = args.probe_status.unwrap_or_default();
     args.probe

@@ -13,7 +13,7 @@ use kctl_shared::codes::Code;
 use crate::fail::{CliError, Outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// A log file among the sources may never stop changing.
+/// Limits the wait for files to stop changing. A log file among the sources may never stop.
 const MAX_SETTLING_POLLS: usize = 5;
 
 pub struct Watcher {
@@ -64,6 +64,7 @@ fn root_of(source: PathBuf) -> PathBuf {
                 .extension()
                 .is_some_and(|ending| ending == "rockspec") =>
         {
+            // The parent of a bare file name is empty, which `read_dir` rejects.
             Path::new(".").join(dir)
         }
         _ => source,

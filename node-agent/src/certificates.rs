@@ -197,7 +197,9 @@ impl Certificates {
             network,
         } = credentials;
         let subject = Subject::Node(self.node.clone());
-        let material = request_certificate(network, &token, &subject, Vec::new(), nonce).await?;
+        // Only the certificates of members name hosts.
+        let hosts = Vec::new();
+        let material = request_certificate(network, &token, &subject, hosts, nonce).await?;
         self.save_and_use(material)
     }
 
@@ -348,6 +350,7 @@ impl Certificates {
             })?;
         }
 
+        // `fingerprint` takes the last certificate, which is that of the newest authority.
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
         let was_just_renewed = self
             .last_renewal

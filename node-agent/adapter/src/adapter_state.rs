@@ -263,6 +263,7 @@ impl AdapterStateFile {
     pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
         match guarded::read(Self::open(from).path) {
             Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
+            // Without the file, the second agent only reloads once more than needed.
             Err(_) => Ok(()),
         }
     }
@@ -293,7 +294,7 @@ impl AdapterStateFile {
         if state.boot == process::boot_id() && state.master == Some(tree.master) {
             return state.link_dirs_of(tree);
         }
-        // A master that was never reloaded has one worker set, with what was prepared at its start.
+        // Without workers of an earlier reload, no old link directory is in use.
         if tree.draining().next().is_none() {
             return BTreeSet::new();
         }
@@ -373,6 +374,7 @@ impl AdapterStateFile {
     pub fn record_restart(&self) -> Result<(), Failure> {
         self.update("kong.restarting", |state| {
             let boot = process::boot_id();
+            // After a reboot, keep only what outlives processes.
             if state.boot != boot {
                 let pending = state.pending.take();
                 let migrating = state.migrating;

@@ -81,7 +81,7 @@ pub struct Dialect {
     /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's
     /// own file.
     pub prepared_file: Option<&'static str>,
-    /// First line of an empty declarative configuration.
+    /// The `_format_version` for an empty declarative configuration.
     pub format_version: &'static str,
     /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has
     /// named its own.

@@ -191,7 +191,8 @@ fn plan_actions(
     // load balancer.
     if let Some(hold) = &spec.hold {
         let action = if hold.drain {
-            plan_drain(observed, BTreeMap::new())
+            let no_waiting_changes = BTreeMap::new();
+            plan_drain(observed, no_waiting_changes)
         } else {
             plan_undrain(observed)
         };
@@ -298,6 +299,7 @@ fn retain_unblocked(
         .map(|planner| planner.plugin.clone())
         .collect();
     awaiting_reload.retain(|planner| {
+        // The companions are `None` while the node lacks the files of one of them.
         planner
             .companions(spec)
             .is_some_and(|companions| companions.is_subset(&ready_plugins))

@@ -165,6 +165,7 @@ impl Agent {
 
         if let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await {
             self.restore_shared_trees(&observed.proven).await;
+            // If Kong has started meanwhile, the next try changes it with a reload.
             if is_transient(&failure) || failure.code == Code::KONG_RUNNING {
                 self.retry_later(plugin, grant, failure);
             } else {
@@ -201,6 +202,7 @@ impl Agent {
         // Verify the files again right before they get onto the Lua path, not only when they are
         // placed.
         for (name, release) in &wanted.listed {
+            // A release that Kong already runs needs no new check of its signature.
             let is_running = observed.proven.listed.get(name) == Some(release);
             if !is_running && let Err(fault) = self.check_signature(spec, name, &release.digest) {
                 return Err(EnactError::Refused(fault.into()));
@@ -276,9 +278,10 @@ impl Agent {
     /// After that (`repairs_stopped`), it only checks whether a person has finished the rollback.
     pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let before = self.ledger.record().proven.clone();
+        let ignore_progress = |_: StepWord| {};
         let outcome = match observed.repairs_stopped {
             Some(_) => self.gateway.prove_running(&before).await,
-            None => self.gateway.roll_back(&before, &|_| {}).await,
+            None => self.gateway.roll_back(&before, &ignore_progress).await,
         };
         self.ledger
             .update_in_memory(|record| record.attempts.rollback_obstacle = outcome.clone().err());

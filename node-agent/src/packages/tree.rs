@@ -299,6 +299,7 @@ impl RockTree<'_> {
         files: &[FileEntry],
         extras: &[FileEntry],
     ) -> Result<Vec<String>, Failure> {
+        // kctl never removes a release that it did not install for this agent.
         if !self.is_ours(digest) {
             return Ok(Vec::new());
         }

@@ -83,7 +83,7 @@ impl Kong {
         let tree = self.running_processes().map_err(NotSent)?;
 
         // Do not go on while the database is down. Since Kong 3, `kong reload` checks that itself.
-        // An older one does not, and a restart would leave Kong down.
+        // So check here only for an older Kong, and for a restart, which would leave Kong down.
         if let Some(outage) = self.recheck_known_outage().await
             && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {

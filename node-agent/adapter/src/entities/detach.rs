@@ -117,6 +117,7 @@ impl Kong {
                 declared.place,
                 "remove it there; kctl then reloads Kong and continues",
             ),
+            // No readable file or setting has it, so assume that it was posted to the Admin API.
             _ => (
                 POSTED_CONFIG_NAME.to_owned(),
                 "post a configuration without it; kctl then continues",

@@ -158,9 +158,11 @@ impl AccessLog {
             }
         });
         let mut lines = counter.lines;
+        // Free the memory while there is no traffic.
         if lines.responses == 0 {
             self.buffers = Buffers::default();
         }
+        // In a shared file, the proxy's lines can be recognized only by a known format.
         lines.is_complete = self.sharing == Sharing::Exclusive
             || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
         // Sort by time. Within one time, the order of the routes makes recording them faster.
@@ -233,6 +235,7 @@ impl Counter<'_, '_> {
             return true;
         }
 
+        // `counts` has only this response. Its 5xx is the upstream's fault if that sent one too.
         if matches!(response.upstream_status, Some(500..600)) {
             counts.upstream_errors = counts.server_errors;
         }
@@ -242,6 +245,7 @@ impl Counter<'_, '_> {
         };
         let batch = self.find_or_add_batch(key, period);
         batch.counts += counts;
+        // Either an upstream has failed or a plugin has sent this. Only the error log can tell.
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;
         }
@@ -294,6 +298,8 @@ impl Counter<'_, '_> {
         (self.attribute)(response, segment.copied())
     }
 
+    /// The time of a line, but not later than now. `None` for fresh lines, whose time does not
+    /// matter.
     fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
         let Age::Before(now) = self.age else {
             return None;

@@ -205,8 +205,10 @@ impl PluginReport<'_> {
                 .iter()
                 .all(|release| release.placement() != *placement)
             {
+                let unknown_version = "";
                 staged.insert(
-                    ReleaseRef::new("", placement.digest).with_method(placement.method.clone()),
+                    ReleaseRef::new(unknown_version, placement.digest)
+                        .with_method(placement.method.clone()),
                 );
             }
         }
@@ -233,6 +235,7 @@ impl PluginReport<'_> {
                 }
             }
             Stage::Absent if self.spec.staged.is_empty() => StepWord::Absent,
+            // The spec enables no release, and Kong has none proven.
             Stage::Installed if self.runs_wanted_release() => StepWord::Staged,
             _ => StepWord::Pending,
         }

@@ -84,7 +84,8 @@ fn check_orphans(facts: &Facts) -> Option<Finding> {
 }
 
 fn check_old_workers(processes: &Processes) -> Option<Finding> {
-    if processes.youngest_worker_age < TURNOVER_SECONDS {
+    let has_just_reloaded = processes.youngest_worker_age < TURNOVER_SECONDS;
+    if has_just_reloaded {
         return None;
     }
     let oldest = processes.draining.iter().map(|(_, age)| *age).max()?;

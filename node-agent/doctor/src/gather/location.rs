@@ -121,10 +121,10 @@ impl KongLocation {
         let file = self.read_conf_or_empty(grammar)?;
         file.check_readable_by(|| cli.identity.clone())?;
 
-        // A Kong without a kong.conf is taken for a container if its user is only a guess, that is,
-        // if neither a master process nor a systemd unit is known.
         // `is_new` marks the empty file that stands in for a missing one.
         let is_file_missing = file.is_new;
+        // A Kong without a kong.conf is taken for a container if its user is only a guess, that is,
+        // if neither a master process nor a systemd unit is known.
         let is_container =
             is_supervised || (is_file_missing && cli.identity.source == Source::Guess);
 
@@ -172,6 +172,7 @@ impl KongLocation {
     /// Writes the `KONG_…` variables into the in-memory copy of kong.conf. If one overrides the
     /// plugins or the Lua path of a file, the source becomes [`ConfSource::Both`].
     fn merge_variables(&self, settings: &mut Settings, variables: &Variables) {
+        // Leave the kong.yml of a Kong before 0.9 unchanged.
         let Some(mut conf) = settings.file.conf.as_conf().cloned() else {
             return;
         };

@@ -83,7 +83,7 @@ impl<'a> Cure<'a> {
     /// Appends the missing fields to a default format on a container's output, where a second log
     /// would double the lines. Any other log keeps its format.
     fn extend_default_format(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
-        if !self.present.is_supervised {
+        if !self.is_in_container() {
             return Err(NeedsSecondLog);
         }
         let request_id = match log.format_name.as_str() {
@@ -104,10 +104,10 @@ impl<'a> Cure<'a> {
         Ok(())
     }
 
-    /// Adds a second log with all fields. `is_supervised` means that Kong runs in a container.
+    /// Adds a second log with all fields.
     pub fn add_log(&mut self) {
         // Nothing rotates a file in a container.
-        let (path, effect) = if self.present.is_supervised {
+        let (path, effect) = if self.is_in_container() {
             let effect = "these settings add one line to standard output for each request";
             (STANDARD_OUTPUT, effect.to_owned())
         } else {
@@ -120,7 +120,7 @@ impl<'a> Cure<'a> {
         if !self.value(LOCATION_LOG_KEY).is_empty() {
             self.add_directive(LOCATION_LOG_KEY, "access_log", log);
         } else if self.value(SECOND_LOG_KEY) == "off" {
-            // In this key or the main one, `off` turns off the logs of both.
+            // `off` in either key turns off both logs. Replacing it would turn the main log on.
             self.settings.insert(SECOND_LOG_KEY, log);
             self.settings.insert(MAIN_LOG_KEY, "/dev/null".into());
             self.effects
@@ -130,6 +130,11 @@ impl<'a> Cure<'a> {
         } else {
             self.add_directive(SECOND_LOG_KEY, "access_log", log);
         }
+    }
+
+    /// `kctl node-agent run` supervises Kong only in a container.
+    fn is_in_container(&self) -> bool {
+        self.present.is_supervised
     }
 
     /// Returns the name of the new format.

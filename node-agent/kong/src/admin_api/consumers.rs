@@ -37,6 +37,7 @@ impl Search {
         };
         let names = [
             Some(consumer.id.clone()),
+            // A user may write a UUID in upper case.
             Some(consumer.id.to_ascii_uppercase()),
             consumer.name.clone(),
             consumer.custom_id.as_deref().map(by_custom_id),
@@ -82,6 +83,7 @@ impl AdminApi {
                 search.consider(row);
             }
             let Some(next) = page["offset"].as_str() else {
+                // That was the last page, so no lookup can find more.
                 return Ok(search.found.into_values().collect());
             };
             page_number += 1;

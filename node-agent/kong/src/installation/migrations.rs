@@ -61,6 +61,7 @@ fn parse_section(text: &str, heading: &str) -> Names {
         .skip_while(|line| !line.to_lowercase().starts_with(heading))
         .skip(1)
         .map_while(|line| line.trim().split_once(": "))
+        // A subsystem is one word. Any other line with a colon ends the section.
         .take_while(|(subsystem, _)| !subsystem.contains(' '))
         .map(|(subsystem, names)| (subsystem.to_owned(), names.to_owned()))
         .collect()

@@ -149,6 +149,7 @@ pub struct Outage {
 
 /// How long the servers of this Kong may still take to listen.
 pub fn start_time_left(tree: &ProcessTree) -> Duration {
+    // Without a worker, `u64::MAX` gives the age 0, so the whole time is left.
     let youngest = tree
         .serving()
         .map(|worker| worker.started)
@@ -236,8 +237,8 @@ fn read_recent_exits(
 ) -> BTreeMap<String, String> {
     let mut exits = BTreeMap::new();
     for log in prepared.error_logs(prefix) {
-        let (text, idle) = error_log::tail(&log, LOG_TAIL);
-        for exit in error_log::recent_entries(&text, idle).filter_map(parse_exit) {
+        let (text, since_last_write) = error_log::tail(&log, LOG_TAIL);
+        for exit in error_log::recent_entries(&text, since_last_write).filter_map(parse_exit) {
             // An old worker ends its server on purpose.
             if tree.serving().any(|worker| worker.pid == exit.worker) {
                 exits.insert(exit.server.to_owned(), exit.cause.to_owned());

@@ -140,6 +140,7 @@ impl<'a> ScratchKong<'a> {
         let args = [command, "-c", &conf, "-p", &prefix.to_string_lossy()];
         let directory = match self.entrance {
             Entrance::Ports(..) => default_directory(),
+            // The socket has a relative name, so nginx creates it in its working directory.
             Entrance::ProxySocket => &prefix,
         };
         let output = self

@@ -99,6 +99,7 @@ impl Catalog {
     fn add(&mut self, row: Value, tasks: &Tasks) {
         let plugin = row["name"].as_str().unwrap_or_default().to_owned();
         let is_upgraded = tasks.keys().any(|name| name.as_str() == plugin);
+        // The rehearsal drops bundled loggers and rate limits, unless it tests that very plugin.
         let is_kept = is_upgraded || !bundled::is_left_out(&plugin);
         let config = Config {
             id: row::id(&row).to_owned(),

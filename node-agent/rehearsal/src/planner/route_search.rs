@@ -28,6 +28,7 @@ pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<
         return Ok(Found::Nothing(Reason::NoConsumer));
     }
     let mut candidates = list_candidates(lookup, config, area).await?;
+    // Routes that need no credentials sort first.
     candidates.sort_by_cached_key(|route| Access::guess(lookup.catalog, config, &route.scope()));
 
     let mut routes = Vec::new();

@@ -48,9 +48,11 @@ impl Kong {
         let directive = self
             .next_start_setting("nginx_main_user")
             .or_else(|| self.next_start_setting("nginx_user"));
+        // Only a master that runs as root gives its workers another user.
+        let is_master_root = identity.rights.user == 0;
         // Without a setting, a custom template may name the user. The former one is the best guess.
         let is_unknown =
-            identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
+            identity.source == Source::Guess || (is_master_root && directive.is_none());
         match former {
             Some(user) if is_unknown => user,
             _ => identity.worker_rights(directive.as_deref()).into(),
@@ -81,7 +83,8 @@ impl Kong {
         plugin: &PluginName,
         visible: &Variables,
     ) -> Variables {
-        // Before Kong's first start, the prefix has no files yet.
+        // Before Kong's first start, the prefix has no nginx.conf yet. So also read the directives
+        // that Kong will render from its settings.
         let mut settings = String::new();
         for directive in ["env", "include"] {
             if let Some(value) = self.setting(&format!("nginx_main_{directive}")) {
@@ -101,6 +104,8 @@ impl Kong {
         // nginx always passes TZ.
         let mut variables = Variables::from_iter(with_value("TZ"));
         variables.extend(directives.filter_map(|directive| with_value(directive.first())));
+        // Drop the variables that are meant only for Kong's own processes or for kctl. `PATH`
+        // counts as one, but every server gets a `PATH`, and `env PATH` replaces the default.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
         variables.extend(
             self.config

@@ -50,6 +50,8 @@ pub(super) fn make_portable(command: &[String], directory: &Path) -> Vec<String>
             continue;
         }
         let path = directory.join(value);
+        // A plain word may equal a file's name by chance, so a path needs a dot or a slash. With a
+        // slash, the file itself need not exist yet.
         let is_path = (value.contains('.') && path.exists())
             || (value.contains('/') && path.parent().is_some_and(Path::is_dir));
         if is_path {
@@ -70,6 +72,7 @@ pub(super) fn mask_secrets(args: &[String]) -> Vec<String> {
         if !flag.is_empty() {
             last_flag = flag.to_ascii_lowercase();
         }
+        // The path of a file is no secret, even after a flag such as `-key`.
         let is_secret =
             !value.is_empty() && !Path::new(value).is_file() && may_be_secret(&last_flag, value);
         masked.push(format!("{flag}{}", if is_secret { MASK } else { value }));

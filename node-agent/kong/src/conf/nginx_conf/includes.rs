@@ -87,6 +87,7 @@ pub fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
             continue;
         }
         let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
+        // As in a shell, a wildcard matches no hidden file.
         let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
         found = entries
             .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))

@@ -40,6 +40,7 @@ impl GoPlugin {
         PluginServer {
             name: self.plugin.to_string(),
             socket: self.socket(directory),
+            // kctl starts the server, but some Kongs ignore one without a start command.
             start: needs_start_command(kong).then(|| IDLE_START_COMMAND.into()),
             query: Some(format!("cat {}", shell_quote(&self.dump))),
         }
@@ -118,6 +119,7 @@ impl GoServer {
         let mut process = match seal {
             Some(seal) => seal.spawn(command, FileLimit::AtOnce)?,
             None => {
+                // Without a seal, nothing is denied, so `was_refused` stays false.
                 let (child, group) = ProcessGroup::spawn(&mut command)?;
                 SealedProcess {
                     child,

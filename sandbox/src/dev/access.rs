@@ -31,7 +31,8 @@ impl Access {
     /// # Errors
     /// `DEV_DIR`, `CERTIFICATE_INVALID`.
     pub fn new(dir: &Path) -> Result<Self, Fault> {
-        let authority = Authority::new(None)?;
+        let predecessor = None;
+        let authority = Authority::new(predecessor)?;
         let pin = fingerprint(&authority.certificate)?;
         let access = Self {
             authority,

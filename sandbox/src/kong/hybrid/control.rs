@@ -202,6 +202,7 @@ fn find_incompatibility(node: &Node, config: &Value, hello: &Hello) -> Option<In
             });
         };
 
+        // A version that cannot be parsed counts as compatible.
         let (major, minor) = major_minor(version)?;
         let (remote_major, remote_minor) = major_minor(remote_version)?;
         if remote_major == major && remote_minor <= minor {

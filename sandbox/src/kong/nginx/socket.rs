@@ -31,6 +31,7 @@ impl Socket {
         match address {
             Address::Tcp(address) => bind_tcp(&address).map(Self::Tcp),
             Address::Unix(number) => {
+                // nginx reads `unix:8000` as the socket `8000` in its working directory.
                 let path = number.to_string();
                 let listener = UnixListener::bind(&path)?;
                 fs::set_permissions(path, Permissions::from_mode(UNIX_SOCKET_MODE))?;

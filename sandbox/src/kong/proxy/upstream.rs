@@ -199,6 +199,7 @@ async fn relay_response(
             response.headers_mut().append(name, value.clone());
         }
     }
+    // The stand-in measures no latency, and always reports 1 ms.
     response
         .headers_mut()
         .insert("x-kong-upstream-latency", HeaderValue::from_static("1"));
@@ -247,6 +248,7 @@ fn is_dns_failure(error: &reqwest::Error) -> bool {
 /// The service's path, then what the route did not strip.
 fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     let path = incoming.parts.uri.path();
+    // `strip_path` is true if the route leaves it out.
     let strip = route_match.route["strip_path"] != false;
     let rest = if strip {
         path.strip_prefix(route_match.path_prefix.as_str())

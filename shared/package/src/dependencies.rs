@@ -100,6 +100,7 @@ fn read_dependency(
     }
     let mut files = contents.into_library_modules().map_err(prefix_name)?;
     if files.is_empty() {
+        // It is no rock, but it may be a plain folder of Lua files that plugins share.
         files = common_folders::read_whole(dependency).map_err(prefix_name)?;
     }
     if files.is_empty() {

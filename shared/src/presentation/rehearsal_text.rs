@@ -22,6 +22,7 @@ pub fn list_findings(operation: &OperationView) -> Vec<String> {
     for difference in &rehearsal.differences {
         let mark = match Severity::parse(&difference.severity) {
             Some(Severity::Failure) => "✖",
+            // A severity that this kctl does not know is shown as a warning.
             Some(Severity::Warning) | None => "▲",
             Some(Severity::Note) => "~",
         };

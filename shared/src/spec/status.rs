@@ -36,6 +36,7 @@ pub struct NodeStatus {
     pub kong: KongFacts,
     /// In an `Arc`, so that the leader stores equal reports of thousands of nodes only once.
     pub plugins: Arc<BTreeMap<PluginName, PluginStatus>>,
+    /// The progress in deleting or re-creating a plugin's entities, if this node has that task.
     pub task: Option<EntityReport>,
     /// Things a person should know, as (code, sentence).
     pub conditions: Vec<Failure>,

@@ -417,6 +417,7 @@ fn get_or_create_plugins<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut
         .as_object_mut()?
         .entry("plugins")
         .or_insert(Value::Null);
+    // Lua has one type for maps and lists, so Kong reads `{}` as an empty list.
     if list.is_null() || list.as_object().is_some_and(Map::is_empty) {
         *list = Value::Array(Vec::new());
     }

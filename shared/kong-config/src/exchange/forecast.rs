@@ -44,7 +44,8 @@ pub struct InheritedConfig {
 }
 
 impl DeclaredObject {
-    /// Adds it, or renames the object that has its id.
+    /// Appends the object to the snapshot. If decK renames an object, both names then lead to its
+    /// id. An object without an id gets a placeholder, derived from `reference`.
     fn add_to(&self, objects: &mut Objects, reference: &str) {
         let id = match &self.id {
             Some(id) => id.to_ascii_lowercase(),
@@ -130,7 +131,8 @@ fn replace_schema(
     hides_secrets: bool,
 ) -> Vec<InheritedConfig> {
     let Some(running) = kong.schemas.remove(plugin) else {
-        // Nothing tells which values of leftover configurations are secret.
+        // Kong does not run the plugin, but may have leftover configurations of it. No schema tells
+        // which of their values are secret, so mask all.
         for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
             write_config(row, Secrets::all().masked_config(read_config(row)).unpack());
         }

@@ -117,6 +117,7 @@ pub(super) struct KeyOwnershipVerifier {
 
 impl ClientCertVerifier for KeyOwnershipVerifier {
     fn client_auth_mandatory(&self) -> bool {
+        // Users and joining machines authenticate with a token instead.
         false
     }
 

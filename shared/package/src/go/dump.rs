@@ -69,7 +69,8 @@ impl Dump {
         user: Option<(u32, u32)>,
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        // The server's `args` may name files that only the nodes have, but some programs demand them.
+        // Try without the server's `args` first, because they may name files that only the nodes
+        // have. Some programs demand them, though.
         match Self::query_once(executable, &[], user, variables) {
             Err(_) if !args.is_empty() => Self::query_once(executable, args, user, variables),
             outcome => outcome,

@@ -53,6 +53,7 @@ pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), Express
     let value = match expression.evaluate_pipeline(&Token::End)? {
         Token::Text(text) => text,
         Token::Number(number) => number.to_string(),
+        // A pipeline yields only a text or a number.
         _ => String::new(),
     };
     Ok((value, length))
@@ -220,6 +221,7 @@ impl Expression<'_> {
                 .map(Token::Number)
                 .or_else(|_| wrong_argument("an integer")),
             ("toFloat", [Token::Text(text)]) => match text.parse::<f64>() {
+                // Go writes a small whole number without `.0`.
                 Ok(number) if number.fract() == 0.0 && number.abs() < 1e6 => {
                     Ok(Token::Text(format!("{number}")))
                 }

@@ -26,11 +26,13 @@ impl<'a> Parser<'a, '_> {
     fn read_statements(&mut self) {
         while !BLOCK_ENDS.contains(&self.peek(0)) {
             let start = self.at;
+            // A `local` lasts until the block ends. What any other statement declares ends with it.
             if self.accept("local") {
                 self.read_local();
             } else {
                 self.read_in_scope(Self::read_statement);
             }
+            // Nothing was read, so skip a token to avoid an endless loop.
             if self.at == start {
                 self.skip_unexpected_token();
             }
@@ -87,6 +89,7 @@ impl<'a> Parser<'a, '_> {
 
     fn read_local(&mut self) {
         if self.accept("function") {
+            // Only peek at the name: `read_definition` reads it as the target of the assignment.
             self.declare(self.peek(0));
             return self.read_definition();
         }
@@ -169,6 +172,7 @@ impl<'a> Parser<'a, '_> {
         }
         let values = self.read_list(",", Self::read_expression);
         let locals = self.declare_all(names);
+        // In `for k, v in pairs(t)`, `v` is any element of `t`. Other iterators are not understood.
         match (self.find_iterated_table(values[0]), &locals[..]) {
             (Some(table), &[_key, value, ..]) => {
                 let element = self.add(Kind::Element { table, key: None });

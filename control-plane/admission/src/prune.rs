@@ -149,7 +149,8 @@ fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -
     if !matches!(need_in_state, None | Some(Need::Undo(_))) {
         return need_in_state;
     }
-    // Name a node before the undo, whose hint promises that `--give-up-undo` is enough.
+    // A node that may still run the release takes precedence over the undo. The error for an undo
+    // suggests `--give-up-undo`, which would not help then.
     find_running_node(sources, release)
         .or_else(|| find_excused_node(sources, release))
         .or(need_in_state)

@@ -52,8 +52,11 @@ impl Failover {
                 continue;
             }
             tokio::time::sleep(STAGGER * leader.followers_ahead).await;
-            // Rejected if another leader was elected meanwhile.
-            let request = TransferLeaderRequest::new(leader.vote, leader.own_id, None);
+            let required_last_log_id = None;
+            // Act as if the old leader had handed over to this member. Raft rejects that if
+            // another leader was elected meanwhile.
+            let request =
+                TransferLeaderRequest::new(leader.vote, leader.own_id, required_last_log_id);
             if let Err(fatal) = self.raft.handle_transfer_leader(request).await {
                 return tracing::warn!(%fatal, "cannot take over from the lost leader: consensus has ended");
             }

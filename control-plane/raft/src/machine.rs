@@ -91,10 +91,12 @@ impl Machine {
                 offset,
                 proposed_at: batch.proposed_at,
             };
+            // A command without a recorded client comes from the control plane itself.
             let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
             // A new node changes only its own spec, so the other sessions need not wake.
             let is_registration = matches!(command, Command::RegisterNode { .. });
-            // The end of a watch changes no spec, but agents stop reporting its routes.
+            // When the leader stops watching a change's traffic, no spec changes. But agents must
+            // learn of it, to stop reporting on that change's routes.
             concerns_agents |= matches!(command, Command::ConcludeWatch { .. });
 
             let before = AgentInputs::of(&self.state);

@@ -70,8 +70,9 @@ impl CertificateNames {
     /// configuration.
     pub fn match_certificate(&self, material: &Material) -> bool {
         let hosts = material.hosts();
-        let is_wanted = |host: &String| host == MEMBER_DNS_NAME || self.implied.contains(host);
-        self.configured.is_subset(&hosts) && hosts.difference(&self.configured).all(is_wanted)
+        // Every member's certificate has `MEMBER_DNS_NAME`, by which clients recognize a member.
+        let is_automatic = |host: &String| host == MEMBER_DNS_NAME || self.implied.contains(host);
+        self.configured.is_subset(&hosts) && hosts.difference(&self.configured).all(is_automatic)
     }
 
     /// Creates a key for the member `id`, and issues its certificate for these names.

@@ -34,7 +34,8 @@ impl Api {
         current: &Authority,
         request: &RotateAuthorityRequest,
     ) -> Result<Authority, Fault> {
-        if request.certificate.is_empty() {
+        let provides_own_authority = !request.certificate.is_empty();
+        if !provides_own_authority {
             return Authority::new(Some(current));
         }
         self.levels.require(Level::THREE).await?;
@@ -97,6 +98,7 @@ impl Api {
             .consensus
             .with_state(|state| state.access.issuer().map(str::to_owned))
         else {
+            // The cluster has no authority, so no machine can be behind.
             return Ok(Vec::new());
         };
         let newest = fingerprint(&trusted)?;

@@ -131,12 +131,14 @@ fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
         if let Some(file) = release.find_server_options_or_compiled_library() {
             return reject(&format!("a release with {file}"), Level::FIVE);
         }
+        // Older members cannot record that only a dry run has uploaded the release.
         release.provisional = false;
     }
     if level < Level::FOUR {
         if !release.runtime().is_lua() {
             return reject("a plugin in Go", Level::FOUR);
         }
+        // This drops only the libraries' origins. Their files stay in the artifact.
         release.libraries.clear();
     }
     if level < Level::THREE {
@@ -191,6 +193,7 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
         digest,
         files,
         registered_at: Timestamp::now(),
+        // The first operation that succeeds with the release sets this.
         retained: false,
         provisional: header.provisional,
         extras: package

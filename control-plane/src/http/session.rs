@@ -48,12 +48,14 @@ fn session_token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
 /// Checks that a form's CSRF token was derived from the named cookie.
 fn check_csrf_token(headers: &HeaderMap, cookie_name: &str, given: &str) -> Result<(), Fault> {
     let expected = cookie(headers, cookie_name).map(derive_csrf_token);
+    // Without the cookie, the expected token is empty, which the check always rejects.
     viewer::check_csrf_token(&expected.unwrap_or_default(), given)
 }
 
 /// The middleware that authorizes a request, and attaches its [`Caller`] and [`Viewer`].
 pub(super) async fn admit(State(shared): Context, mut request: Request, next: Next) -> Response {
     let Some(authorizer) = &shared.state.authorizer else {
+        // Without an authorizer, requests need no credentials.
         return next.run(request).await;
     };
     let Some(path) = request.extensions().get::<MatchedPath>() else {
@@ -226,7 +228,8 @@ fn login_page(
 }
 
 pub(super) async fn show_login(State(shared): Context, headers: HeaderMap) -> Response {
-    login_page(&shared.assets, &headers, "", "/", StatusCode::OK)
+    let no_error = "";
+    login_page(&shared.assets, &headers, no_error, "/", StatusCode::OK)
 }
 
 #[derive(Deserialize)]
@@ -273,6 +276,7 @@ pub(super) async fn login(
         // A token may log in if it may read the overview.
         let rule = table::find("GET /")
             .ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
+        // Pass no peer and no headers, so that only the form's token can authorize the login.
         authorizer
             .admit(rule, None, &HeaderMap::new(), Some(token))
             .await?;

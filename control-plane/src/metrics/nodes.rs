@@ -188,8 +188,10 @@ impl Tally {
 /// Whether the node's counts are current. An agent that has just connected has a blank report, and
 /// a member that leads again may still have reports from its former term.
 fn is_reporting(node: &NodeView) -> bool {
+    let is_report_blank = node.observed_generation == 0;
     // The view has `last_seen` only for a silent agent.
-    node.observed_generation > 0 && node.last_seen.is_none()
+    let is_silent = node.last_seen.is_some();
+    !is_report_blank && !is_silent
 }
 
 /// Stores `current`, and returns by how much it exceeds the former count. A count falls when its
@@ -207,6 +209,7 @@ fn replace_series(
         family.remove(labels);
     }
     for labels in wanted.difference(existing) {
+        // This creates the series with a count of zero.
         family.get_or_create_owned(labels);
     }
     *existing = wanted;

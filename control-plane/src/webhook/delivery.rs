@@ -36,7 +36,8 @@ enum Failure {
 
 impl Receiver {
     pub(super) fn new(url: Url, headers: HeaderMap) -> Result<Self, Fault> {
-        // Plain HTTP also works on a machine without a certificate store.
+        // Only `public_client` loads the machine's certificate store. Plain HTTP must also work
+        // on a machine that has none.
         let builder = if url.scheme() == "https" {
             public_client()
         } else {

@@ -220,6 +220,7 @@ fn describe_progress(
     let agent_wait = answer.and_then(|answer| answer.waiting.as_ref());
     let failure = answer.and_then(|answer| answer.failure.as_ref());
     match (agent_wait, failure) {
+        // The agent has written the change for Kong's next start, so only that start is missing.
         (Some(wait), _) if wait.code == Code::AWAITS_START => {
             (Code::KONG_DOWN, wait.message.clone())
         }
@@ -272,7 +273,9 @@ fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> b
 /// barrier*), and then all workers that may use those files must have exited too.
 pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> Vec<WaitingOn> {
     let operation = round.operation;
-    if fence::required_scan(round.state, operation, operation.cursor).is_none() {
+    let is_at_fence_or_barrier =
+        fence::required_scan(round.state, operation, operation.cursor).is_some();
+    if !is_at_fence_or_barrier {
         return Vec::new();
     }
 
@@ -284,7 +287,8 @@ pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> V
     }
 
     let next_step = operation.steps.get(operation.cursor + 1);
-    if next_step.is_none_or(|next| next.kind != StepKind::Purge) {
+    let is_unload_barrier = next_step.is_some_and(|next| next.kind == StepKind::Purge);
+    if !is_unload_barrier {
         return Vec::new();
     }
     operation

@@ -232,11 +232,13 @@ impl AgentReport {
     /// The agent's feature level. The two builds of 0.1.0 do not announce one, so it is inferred
     /// from their status. It is `None` until such an agent has sent a complete status.
     pub fn level(&self) -> Option<Level> {
+        let supports_managed_configs = self.status.configures;
+        let is_status_complete = !self.status.spec_hash.is_empty();
         if self.build.level.is_some() {
             self.build.level
-        } else if self.status.configures {
+        } else if supports_managed_configs {
             Some(Level::TWO)
-        } else if !self.status.spec_hash.is_empty() {
+        } else if is_status_complete {
             Some(Level::ONE)
         } else {
             None

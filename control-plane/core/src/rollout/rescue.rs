@@ -64,6 +64,7 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
     Some(Command::Intervene {
         operation: operation.id.clone(),
         request: RequestKey {
+            // The id alone identifies this excuse, so there is no request body to hash.
             id: format!("{}/{}/{node}", operation.id, step.kind),
             body: String::new(),
         },

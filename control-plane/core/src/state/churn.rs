@@ -45,7 +45,9 @@ pub(super) fn record_departure(
         // Decide this first, while the step still has the node's entry.
         let has_vanished = is_departure_suspicious(operation, node, cause);
 
-        maintenance::remove_from_open_steps(operation, at, node, |_| true);
+        // Remove even a verified entry: a node that has gone is no evidence for the release.
+        maintenance::remove_from_open_steps(operation, at, node, |_any_entry| true);
+        // An excuse would keep the node out of the steps if it returns.
         operation.interventions.excused.remove(node);
 
         // Only finished steps can still name the node now.
@@ -85,6 +87,7 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
         .values_mut()
         .filter(|operation| !operation.phase.has_ended() && operation.group == *group)
     {
+        // Even an empty `churn` marks the operation as one with ephemeral nodes.
         operation
             .churn
             .get_or_insert_default()
@@ -238,6 +241,7 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
         if is_absent {
             churn.absent.insert(node.clone());
         } else {
+            // Its Kong may still serve, so it counts among the operation's nodes again.
             churn.departed.remove(node);
             let excuse = Excuse {
                 reason: format!("silent since {since}; its Kong may still run"),

@@ -83,6 +83,7 @@ pub(super) fn intervene(
         Intervention::Promote { step } => pace::promote(state, id, step)?,
         Intervention::Retry { from, steps } => retry::retry(state, at, id, from, steps)?,
         Intervention::Excuse { node } => excuse::excuse(state, at, id, &node, reason)?,
+        // A dry run only tests the release, so there is no reload to roll back.
         Intervention::Abort { .. } | Intervention::Undo if is_dry_run => {
             events.extend(abort::end_dry_run(state, at, id, &reason)?)
         }
@@ -129,7 +130,7 @@ pub(crate) fn has_room_for(
     }
 }
 
-/// Pauses the operation because its policy says so.
+/// Pauses the operation because its policy says so, if it is still at the step `from`.
 pub(super) fn pause_by_policy(
     state: &mut ClusterState,
     at: LogStamp,

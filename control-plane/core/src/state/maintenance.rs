@@ -145,9 +145,10 @@ pub(super) fn change_node(
         NodeChange::Stay => {
             // This cancels the decommissioning. Any running operation is in the way, because it has
             // passed its barriers without this node.
-            ensure_no_operation(state, &node, |_| true)?;
+            ensure_no_operation(state, &node, |_any_operation| true)?;
             let record = node_mut(state, &node)?;
             record.leaving = None;
+            // As for `Reconcile`, a new grant lets the agent repeat changes that have failed.
             record.anew = Some(at.grant());
         }
         NodeChange::Forget { answer, .. } => {
@@ -495,6 +496,7 @@ pub(super) fn change_group(
         GroupChange::SecretFields { plugin, paths } => {
             changes_every_spec = true;
             group.configs.secrets.insert(plugin, paths);
+            // An empty list of paths deletes the plugin's entry.
             group.configs.secrets.retain(|_, paths| !paths.is_empty());
         }
         GroupChange::Signers(keys) => {

@@ -51,7 +51,8 @@ impl Advice {
     }
 }
 
-/// `text` up to the clause that has its first command.
+/// `text` up to the clause that has its first command. Returns all of `text` if it has no command,
+/// or has one in its first clause.
 pub(super) fn before_commands(text: &str) -> &str {
     let clause = find_commands(text)
         .next()

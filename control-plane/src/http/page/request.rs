@@ -82,6 +82,7 @@ impl FromRequestParts<Arc<HandlerState>> for PageRequest {
             .await
             .map_err(IntoResponse::into_response)?;
         let Query(query) = Query::try_from_uri(&parts.uri).map_err(IntoResponse::into_response)?;
+        // A route's first path parameter is the name, and its second the verb. Both are optional.
         let mut segments = path.iter().map(|(_, value)| value.to_owned());
         Ok(Self {
             shared: shared.clone(),
@@ -139,7 +140,10 @@ impl PageRequest {
     pub(super) fn ended_operations(&self, limit: usize) -> Vec<OperationView> {
         // The outlines include the running operations, so ask for that many more.
         let limit_with_running = limit.saturating_add(self.view.operations.len());
-        let mut ended = self.reads().operation_outlines(limit_with_running, None);
+        let of_any_node = None;
+        let mut ended = self
+            .reads()
+            .operation_outlines(limit_with_running, of_any_node);
         // The view and the state are read at different moments, so an operation may have ended in
         // only one of them.
         ended.retain(|operation| {
@@ -153,7 +157,7 @@ impl PageRequest {
     }
 }
 
-/// Whether `value` passes a filter.
+/// Whether `value` passes a filter. An empty filter is an unused form field, and passes all values.
 pub(super) fn matches_filter(filter: &str, value: &str) -> bool {
     filter.is_empty() || filter == value
 }

@@ -80,7 +80,8 @@ impl Artifacts {
         UploadReservation(end)
     }
 
-    /// The leader's part of a sweep.
+    /// Step 2, on the leader: answers [`Self::find_unneeded`] with those of `digests` that are
+    /// neither reserved nor in the catalogue.
     ///
     /// # Errors
     /// `NOT_LEADER`.
@@ -94,11 +95,11 @@ impl Artifacts {
             digests = &digests - &reservation;
         }
         self.consensus.ensure_linearizable().await?;
-        Ok(self.select_unlisted(digests))
+        Ok(self.missing_from_catalogue(digests))
     }
 
     /// Those of `digests` that this member's catalogue lacks.
-    fn select_unlisted(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
+    fn missing_from_catalogue(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
         self.consensus
             .with_state(|state| digests.retain(|digest| !state.releases.contains_key(digest)));
         digests
@@ -109,16 +110,18 @@ impl Artifacts {
         &self,
         digests: BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>, Fault> {
-        let unlisted = self.select_unlisted(digests);
+        let unlisted = self.missing_from_catalogue(digests);
         if unlisted.is_empty() {
             return Ok(unlisted);
         }
         let leader = self.consensus.watch_leadership().borrow().leader;
         let answer = async {
-            match self.peers().into_iter().find(|(id, _)| Some(*id) == leader) {
+            let remote_leader = self.peers().into_iter().find(|(id, _)| Some(*id) == leader);
+            match remote_leader {
                 Some((_, member)) => {
                     peer::find_unneeded(&member.address.raft, &self.dialer, &unlisted).await
                 }
+                // Either this member leads, or it knows no leader and gets `NOT_LEADER` here.
                 None => self.select_unneeded(unlisted).await,
             }
         };
@@ -130,7 +133,7 @@ impl Artifacts {
 
     pub(super) async fn sweep(&self) -> Result<(), Fault> {
         let turn = self.sweeper.turn.clone().lock_owned().await;
-        let unlisted = self.select_unlisted(self.list_releases().await?);
+        let unlisted = self.missing_from_catalogue(self.list_releases().await?);
         if unlisted.is_empty() {
             return Ok(());
         }

@@ -191,14 +191,15 @@ impl<'a> NodeTraffic<'a> {
         }
     }
 
-    /// Whether a route's figures tell more than the node's.
+    /// Whether the routes' figures tell more than the node's: several changed routes had requests,
+    /// or the changed routes gave less than half of the node's answers.
     fn do_routes_differ_from_node(&self, change: NodeChange<'_>) -> bool {
         let changed_at = self.node_time(change.changed_at);
         self.select_routes(change.key).is_some_and(|routes| {
             let answers = routes.all.since(changed_at).answers();
-            let on_only_route = routes.watched.total.since(changed_at).answers();
-            let is_minor_route = 2 * on_only_route < answers;
-            routes.watched.listed.len() > 1 || is_minor_route
+            let on_changed_routes = routes.watched.total.since(changed_at).answers();
+            let is_minor_part = 2 * on_changed_routes < answers;
+            routes.watched.listed.len() > 1 || is_minor_part
         })
     }
 
@@ -212,10 +213,11 @@ impl<'a> NodeTraffic<'a> {
             return Vec::new();
         };
         // Leave out a peer that cannot count by route, unless this node cannot either.
+        let node_counts_by_route = node.watched.unknown.is_none();
         let peer_routes: Vec<_> = peers
             .iter()
             .filter_map(|peer| peer.select_routes(change.key))
-            .filter(|peer| peer.watched.unknown.is_none() || node.watched.unknown.is_some())
+            .filter(|peer| peer.watched.unknown.is_none() || !node_counts_by_route)
             .collect();
         let since_change = RouteChange {
             node,
@@ -451,7 +453,7 @@ impl<'a> NodeTraffic<'a> {
 }
 
 /// Puts the findings on routes first, because they say where the harm is. The node's verdict may be
-/// clear a moment sooner, so it quotes the route too.
+/// clear while the route's still needs more requests, so it quotes the route too.
 fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
     for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
         if let Some(route) = on_routes

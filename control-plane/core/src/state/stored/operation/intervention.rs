@@ -41,7 +41,7 @@ pub enum Intervention {
     },
     /// `kctl plugin undo` while the operation is already rolling back. It only records the
     /// request's id. Otherwise a retry of that request could undo the change before this one too.
-    /// A dry run gets it in any phase, and ends.
+    /// If the operation is a dry run, the undo ends it instead, in any phase.
     Undo,
 }
 

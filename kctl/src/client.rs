@@ -312,9 +312,10 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(status) => Fault::from_status(&status).0,
             };
-            if !is_temporary(&fault) && !is_rejection(&fault) {
+            if !is_temporary(&fault) && !is_credentials_error(&fault) {
                 return Err(fault);
             }
+            // Another member may succeed, even with the same credentials, so search for the leader.
             *self.last_connection.0.lock().await = None;
         }
 
@@ -398,11 +399,11 @@ impl LeaderSearch<'_> {
         let is_unreachable = fault.code == Code::UNREACHABLE;
 
         // One member may have a wrong clock or lag behind, so each gets a try with the credentials.
-        if is_rejection(&fault) {
+        if is_credentials_error(&fault) {
             self.rejections += 1;
         }
-        let can_retry =
-            is_temporary(&fault) || (is_rejection(&fault) && self.rejections < endpoints.len());
+        let can_retry = is_temporary(&fault)
+            || (is_credentials_error(&fault) && self.rejections < endpoints.len());
         let is_only_endpoint_down = is_unreachable
             && *endpoints == [self.url.as_str()]
             && self.endpoint_tries > RETRIES_OF_ONLY_ENDPOINT;
@@ -429,6 +430,6 @@ fn is_temporary(fault: &Fault) -> bool {
 }
 
 /// Whether the call failed because of credentials.
-fn is_rejection(fault: &Fault) -> bool {
+fn is_credentials_error(fault: &Fault) -> bool {
     fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN
 }

@@ -62,9 +62,10 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
     nodes.retain(|node| !node.kong_version.is_empty());
     // Keep one node for each version, a live one if possible.
     nodes.sort_by_key(|node| {
+        let is_live = NodeState::parse(&node.state) == NodeState::Live;
         (
             kong_numbers(&node.kong_version).to_owned(),
-            NodeState::parse(&node.state) != NodeState::Live,
+            std::cmp::Reverse(is_live),
         )
     });
     nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
@@ -74,11 +75,12 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
         id, kong_version, ..
     } in nodes
     {
-        // A node may have left since the list.
         let request = GetNodeRequest {
             id,
             with_modules: true,
         };
+        // The node may have left since the list. Its version then counts without any reported
+        // libraries.
         let node = ctx
             .client
             .unary(NodeApi::get, request)

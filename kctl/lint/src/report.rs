@@ -50,7 +50,7 @@ impl Finding {
 /// One plugin's findings, errors first.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct LintReport {
-    /// Empty if there is none.
+    /// The plugin's name; empty if the source has no plugin.
     pub plugin: String,
     pub version: String,
     /// Digest of the release; empty if there is none.
@@ -73,6 +73,7 @@ word_enum! {
     pub enum Verdict {
         #[default]
         Loads = "loads",
+        /// It loads on a node that has the modules in [`LintReport::needs`].
         LoadsWithNeeds = "loads with needs",
         Uncertain = "uncertain",
         Refused = "refused",
@@ -137,6 +138,7 @@ impl LintReport {
     /// The report for a plugin that is refused only for its rockspec or name: that error and the
     /// findings in its files.
     pub fn with_pack_error(error: &Fault, report: Self) -> Self {
+        // Only its finding and verdict are used, so the version of Kong does not matter.
         let refused = Self::from_pack_error(error, &report.plugin, KongTarget::default());
         let findings = refused
             .findings
@@ -147,6 +149,7 @@ impl LintReport {
             findings,
             verdict: refused.verdict,
             errors: report.errors + 1,
+            // A plugin that cannot be packed has no release.
             digest: String::new(),
             ..report
         }

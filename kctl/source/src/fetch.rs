@@ -159,7 +159,10 @@ impl FetchedSources {
             self.origins.set_target(replaced_plugin);
         }
         match reference {
-            Reference::Path(path) => self.add_file(path, None).await?,
+            Reference::Path(path) => {
+                let downloaded_from = None;
+                self.add_file(path, downloaded_from).await?
+            }
             Reference::Url(url) => self.add_url(&url).await?,
             Reference::Rock(wanted) => self
                 .add_rock(wanted.clone(), role)
@@ -249,9 +252,10 @@ impl FetchedSources {
         let locked_rocks = &file.lock.rocks;
         // Unless the user chose servers, use those that the lock was made with.
         if !self.catalog.servers.is_chosen_by_user() && !locked_rocks.is_empty() {
+            let current_dir = Path::new("");
             let servers = locked_rocks
                 .iter()
-                .map(|rock| Server::parse(&rock.server, Path::new("")))
+                .map(|rock| Server::parse(&rock.server, current_dir))
                 .collect::<Result<Vec<_>, Fault>>()?;
             self.catalog.servers.replace(servers);
         }
@@ -370,6 +374,7 @@ impl FetchedSources {
             .catalog
             .fetch_with_sources(&name, &version, WantedBy::Command)
             .await?;
+        // The first source must be a plugin. If it has none, packing reports that.
         let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
         // It has no origin, because it was not found by its name on a rocks server.
         let published = is_plugin.then(|| PublishedRock {
@@ -454,8 +459,8 @@ impl FetchedSources {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
 
-        // The name of a bundled plugin is probably a mistake, unless the user has used that rock
-        // before or has chosen the servers.
+        // A public rock with the name of one of Kong's own plugins, such as `jwt`, is unrelated to
+        // it. So it is probably a mistake, unless the user has used it or has chosen the servers.
         let mut installed_rocks = self
             .origins
             .installed

@@ -16,7 +16,7 @@ const SENTENCE_INDENT: &str = "    ↪";
 const COMMAND_INDENT: &str = "     ";
 const BACKSLASH: &str = " \\";
 
-/// In what a line ends, and at which offset in bytes.
+/// The kind of text in which a line is broken, with the offset of the break in bytes.
 enum Break {
     Sentence(usize),
     Command(usize),
@@ -50,6 +50,7 @@ fn fold_line(line: &str, width: usize) -> String {
             Some(Break::Command(at)) => (at, BACKSLASH, COMMAND_INDENT),
             // A space would end the value.
             Some(Break::Variable(at)) => (at, "\\", ""),
+            // The rest is one argument of a command, which has to stay whole.
             None => break,
         };
         folded.extend([&line[start..end], suffix, "\n", indent]);
@@ -134,12 +135,11 @@ fn break_command(line: &str, fitting: Range<usize>, command: &Range<usize>) -> O
 fn cut_word(line: &str, fitting: Range<usize>) -> Break {
     let head = &line[..fitting.end];
     let (before, word) = head.rsplit_once(' ').unwrap_or(("", head));
-    // The last character must leave room for the backslash.
+    let is_variable_or_setting = word.starts_with("KONG_") || before.ends_with(" =");
+    // Such a value breaks after a comma. One at the very end leaves no room for the backslash.
     let comma = line[fitting.clone()].trim_end_matches(',').rfind(',');
     match comma {
-        Some(at) if word.starts_with("KONG_") || before.ends_with(" =") => {
-            Break::Variable(fitting.start + at + 1)
-        }
+        Some(at) if is_variable_or_setting => Break::Variable(fitting.start + at + 1),
         _ => Break::Sentence(fitting.end),
     }
 }

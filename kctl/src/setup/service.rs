@@ -46,7 +46,8 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
     match user {
         // Root's environment is not for another user to read.
         Some((uid, gid)) => command.uid(uid).gid(gid).env_clear(),
-        // The agent keeps the rest: Kong's commands may need it.
+        // Without a user, this is the agent. It keeps all variables but the tokens, because Kong's
+        // commands may need them.
         None => command.env_remove(JOIN_TOKEN_VAR).env_remove("KCTL_TOKEN"),
     };
 
@@ -109,6 +110,7 @@ impl Daemon {
                 machine::read_unit_property(self.service.unit(), "SubState")
                     .is_ok_and(|state| matches!(state.as_str(), "auto-restart" | "failed"))
             }
+            // Neither this command nor systemd started it, so its exit cannot be seen.
             None => false,
         }
     }

@@ -71,7 +71,7 @@ pub(super) struct Evaluation<'a, 'f> {
     loaded_parameters: BTreeSet<NodeId>,
     /// The value of each node.
     pub values: Vec<Value<'a>>,
-    /// All other arguments of loaders.
+    /// The arguments of loaders that name a module, without those that only pass on a parameter.
     pub modules: Vec<NodeId>,
 }
 
@@ -230,6 +230,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             || self.program.dotted_name(function) == Some(("_G", name));
         match (name, &arguments[..]) {
             (KONG_LOADER, &[module, ..]) => Some(module),
+            // A field such as `x.require` or `x.pcall` is not Lua's function of that name.
             _ if !is_variable => None,
             ("require", &[module, ..]) => Some(module),
             ("pcall", &[callee, module, ..]) | ("xpcall", &[callee, _, module, ..]) => {

@@ -15,6 +15,8 @@ use serde_json::Value;
 /// Shorter texts, such as `5` or `off`, occur everywhere by chance. kctl masks one only if a file
 /// uses its variable, and only in the values of fields, not in names or messages.
 const MIN_DISTINCTIVE_LENGTH: usize = 5;
+/// The minimum length in the values of fields, where even the shortest texts are masked.
+const ANY_LENGTH: usize = 1;
 
 /// The texts to mask.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -97,7 +99,7 @@ impl EnvValues {
                 .iter()
                 .map(|(key, inner)| (self.mask_text(key), self.mask_json(inner)))
                 .collect(),
-            Value::String(text) => self.replace_values(text, 1).into(),
+            Value::String(text) => self.replace_values(text, ANY_LENGTH).into(),
             other if self.0.contains(&other.to_string()) => MASK.into(),
             other => other.clone(),
         }

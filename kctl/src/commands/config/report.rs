@@ -55,7 +55,7 @@ pub struct DiffOutput {
     /// The line to print after problems: [`UNCHANGED`], [`ONLY_INSTALLED`] or nothing.
     #[serde(skip)]
     pub outcome: &'static str,
-    /// See [`Files::is_one_step`].
+    /// Writing the configurations is one step of a command that also changes plugins.
     #[serde(skip)]
     pub is_one_step: bool,
     /// The values of environment variables that the output must not show.
@@ -113,6 +113,7 @@ impl DiffOutput {
         if self.problems.is_empty() {
             Ok(())
         } else {
+            // As after the linter, this sets the exit code for errors that are already printed.
             Err(CliError::LintErrors)
         }
     }

@@ -40,6 +40,7 @@ pub async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<Opera
         ctx,
         ListOperationsRequest {
             limit: LIMIT,
+            // Include the operations that have ended.
             running: false,
             batch: batch.to_owned(),
         },
@@ -55,6 +56,7 @@ pub async fn follow(
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<Vec<OperationView>> {
+    // Progress lines name their plugins only if there are several operations to tell apart.
     let label = |view: &OperationView| {
         if views.len() > 1 {
             view.plugins.join(",")

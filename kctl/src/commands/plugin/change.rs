@@ -26,6 +26,7 @@ use crate::query::all_nodes;
 /// The target nodes and the group. A change without a target is an error, so that nothing changes
 /// everywhere by accident.
 pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
+    // An empty name stands for the default group.
     let group = args.group.clone().unwrap_or_default();
     let names_only_group = args.group.is_some() && args.nodes.is_empty();
     let all_nodes = args.all_nodes || args.local || names_only_group;
@@ -77,6 +78,7 @@ pub async fn build_policy(
         headers: args.probes.probe_header.clone(),
         status: args.probes.probe_status.unwrap_or_default(),
     };
+    // Zero and the empty string mean that an option was not given, so the leader's default applies.
     Ok(RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
         accept: args
@@ -212,8 +214,8 @@ pub async fn follow_rollback(
         OperationView::has_ended,
     )
     .await?;
-    // `Compensated` ends an aborted removal that has restored the plugin.
     let is_rolled_back_install = evidence::describe_rollback(&view).is_some();
+    // `Compensated` ends an aborted removal that has restored the plugin.
     let is_restored =
         view.phase == Phase::Aborted || view.phase == Phase::Compensated || is_rolled_back_install;
     let has_all_configs_again = view.refused.is_empty();

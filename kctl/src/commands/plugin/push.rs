@@ -170,6 +170,7 @@ fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outc
     });
     let pushed: Vec<PushedRock> = pushed.collect();
     if !printer.is_table() {
+        // These formats have no table, so the closure for its rows returns nothing.
         return printer.print_list(
             &pushed,
             |rock| format!("{}@{}", rock.rock, rock.version),

@@ -30,6 +30,7 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         request_id: choose_request_id(&args.flow.request_id)?,
         plugin: args.name.clone(),
         group,
+        // Zero asks for the revision before the newest.
         to: args.to.unwrap_or_default(),
         target: Some(target),
         policy: Some(build_policy(ctx, &args.rollout).await?),
@@ -73,7 +74,8 @@ fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
     let Some(view) = view else {
         return format!("✔ {plugin} is already in that state; nothing to do.\n");
     };
-    let mark = if view.partial || !view.refused.is_empty() {
+    let has_rejected_configs = !view.refused.is_empty();
+    let mark = if view.partial || has_rejected_configs {
         "▲"
     } else {
         "✔"

@@ -130,6 +130,7 @@ impl<'a> Tree<'a> {
         let of_image = nginx
             .iter()
             .filter_map(|setting| Some((setting.key.clone(), image.get(&setting.key)?.to_owned())));
+        // Write the image's values as a kong.conf, because the editor below works on such a file.
         let text = render_settings(&of_image.collect());
 
         // The agent's editor adds the nginx settings, as it does on a node.

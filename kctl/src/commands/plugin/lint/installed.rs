@@ -218,6 +218,7 @@ async fn download_releases<'a>(
 
     let mut releases = Vec::new();
     for ((_, digest), ReleaseUse { version, nodes }) in in_use {
+        // Without a digest, the plugin has no release to download.
         if digest.is_empty() {
             continue;
         }

@@ -266,6 +266,7 @@ impl Config {
     /// The directories that the agent and Kong write to.
     pub fn written_directories(&self) -> Vec<PathBuf> {
         let mut directories = vec![self.state_dir.clone(), self.lua_dir.clone()];
+        // The prefix is left out if Kong cannot be located.
         directories.extend(self.kong().map(|kong| kong.prefix));
         directories
     }

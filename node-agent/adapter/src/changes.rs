@@ -94,6 +94,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
+        // A Kong that has never started has no output of `kong prepare`.
         let prepared = self.read_prepared().ok();
         self.set_up_servers(wanted).await?;
 
@@ -191,7 +192,8 @@ impl Kong {
         let start = self
             .preflight_for_next_start(wanted, plugin, Preflight::Parse)
             .await?;
-        let cli = self.cli(None)?;
+        let running_processes = None;
+        let cli = self.cli(running_processes)?;
         let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         let migration = self
             .migrate_up(&[plugin], &edited, &cli, &start.environment)

@@ -95,10 +95,13 @@ impl Traffic for Kong {
         readings.drain_into(&mut sample);
         inputs.counted = readings.take_requests();
         inputs.scrape = readings.scrape.take();
+        // The witness asks the operating system whether a silent access log should have lines.
         let witness = witness::System {
             master,
             log: sampler.access_log.as_ref(),
         };
+        // This adds requests and responses to the sample, and returns what to ask Kong's APIs for
+        // until the next one.
         readings.demand = sampler.sources.combine(
             inputs,
             &*self.traffic.routes(),
@@ -107,8 +110,10 @@ impl Traffic for Kong {
             Timestamp::now(),
         );
 
-        // Without a proxy, no request is missing.
+        // A Kong that serves no clients has no requests, so its count of zero is complete.
         sample.is_counted |= !has_proxy(&prepared);
+        // Blind spots are facts about HTTP requests that the agent cannot see. Without an HTTP
+        // proxy, there are none to report.
         if matches!(prepared.listener(Server::Proxy), Listener::Off) {
             sample.blind_spots = BlindSpots::default();
         }
@@ -195,6 +200,7 @@ impl Kong {
     }
 }
 
+// Each method calls the inherent method of the same name; none is recursive.
 impl sources::RouteLookup for routes::Routes {
     fn find_by_label(&self, label: &str) -> Option<RouteKey> {
         self.find_by_label(label)

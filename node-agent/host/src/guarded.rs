@@ -35,6 +35,7 @@ pub use place::{Exposure, Place};
 pub fn open(path: &Path) -> io::Result<File> {
     let place = Place::resolve(path)?;
     let file = place.open()?;
+    // A user who owns a link on the way chose its target, and so must be allowed to read it.
     for owner in place.link_owners() {
         place.check_readable(&file.metadata()?, &owner)?;
     }

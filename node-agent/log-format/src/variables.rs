@@ -170,7 +170,10 @@ impl Syntax {
             Self::Status | Self::Time(_) => true,
             // A list contains spaces, as in `502, 200`.
             Self::Numbers | Self::Statuses | Self::Words if next_byte == b' ' => false,
-            _ => self.max_length(&[next_byte]) == 0,
+            _ => {
+                let can_contain_byte = self.max_length(&[next_byte]) > 0;
+                !can_contain_byte
+            }
         }
     }
 
@@ -208,6 +211,7 @@ impl Syntax {
             Self::Integer | Self::Method => !value.is_empty(),
             Self::Seconds => matches!(value, [_, .., b'.', _, _, _]),
             Self::Numbers | Self::Words => is_whole_list(value),
+            // Splitting at `, ` leaves empty items, and nginx writes `-` for a missing status.
             Self::Statuses => {
                 let mut items = value.split(|byte| matches!(byte, b',' | b':' | b' '));
                 is_whole_list(value)

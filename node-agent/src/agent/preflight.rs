@@ -27,6 +27,9 @@ use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, Prefligh
 use super::{Agent, is_transient};
 use crate::packages::LinkTargets;
 
+/// Names the write of a failure to the ledger, for the tests that inject faults.
+const FAILURE_WRITE: &str = "ledger.failed";
+
 impl Agent {
     /// Tests `wanted`, which changes `plugins`, and records the outcome.
     pub(super) async fn preflight(
@@ -75,7 +78,7 @@ impl Agent {
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) if failure.code == Code::REHEARSAL_FAILED => {
-                self.ledger.update("ledger.failed", |record| {
+                self.ledger.update(FAILURE_WRITE, |record| {
                     record
                         .attempts
                         .record_failed_rehearsals(plugins, &rehearsals.reports);
@@ -94,7 +97,7 @@ impl Agent {
         failure: &Failure,
     ) {
         let mut is_final = false;
-        self.ledger.update("ledger.failed", |record| {
+        self.ledger.update(FAILURE_WRITE, |record| {
             is_final = record.attempts.record_failed_preflight(plugins, failure);
         });
         let outcome = if is_final {

@@ -88,6 +88,7 @@ impl KongSettings {
             } else if may_be_changed_for_plugin(&key)
                 && let Ok(updated_conf) = conf.with_value(&key, value)
             {
+                // Only a value that kong.conf can express moves. Any other stays a variable.
                 conf = updated_conf;
                 moved.insert(name.clone());
             }
@@ -123,8 +124,8 @@ impl KongSettings {
         &self.moved
     }
 
-    /// The variables that give Kong the values of the edited `copy`. One without a value must be
-    /// unset.
+    /// The variables that give Kong the values of the edited `copy`. The caller must unset those
+    /// with the value `None`.
     ///
     /// # Errors
     /// Those of reading the file.

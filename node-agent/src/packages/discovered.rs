@@ -79,6 +79,8 @@ impl Packages {
         // If kctl itself has installed the plugin, the ledger describes it.
         if let Some(release) = record.proven.listed.get(&plugin) {
             let dir = self.placed_dir(&plugin, &release.placement());
+            // The status shows the version that Kong runs, so it is empty for a plugin that is not
+            // loaded.
             let version = if is_loaded {
                 release.version.clone()
             } else {
@@ -98,7 +100,8 @@ impl Packages {
         }
 
         // Otherwise look for its files on Kong's Lua path, and take its version from Kong.
-        let dir = path_method::find(&plugin, None, kong.lua_path.as_deref()).ok();
+        let known_dir = None;
+        let dir = path_method::find(&plugin, known_dir, kong.lua_path.as_deref()).ok();
         let digest = dir
             .as_ref()
             .and_then(|dir| cached_digest(cache, &plugin, dir));

@@ -31,7 +31,8 @@ pub(super) struct WorkDir {
 impl Packages {
     /// Prepares for work on a tree that only the agent uses.
     pub(super) fn create_private_work_dir(&self) -> Result<WorkDir, Failure> {
-        self.create_work_dir(self.choose_user(&[]))
+        let no_shared_dirs: &[PathBuf] = &[];
+        self.create_work_dir(self.choose_user(no_shared_dirs))
     }
 
     /// Prepares for work on a `tree` that the agent shares with others.
@@ -113,7 +114,8 @@ impl WorkDir {
     /// and to its `bin`, which belong to root in /usr/local. So if it runs as another user, it gets
     /// a *view*: a temporary tree with links to the two directories that a plugin needs.
     pub fn view_of(&self, tree: &Path) -> io::Result<PathBuf> {
-        if !self.rights.drops_root() || tree.starts_with(self.path()) {
+        let is_own_tree = tree.starts_with(self.path());
+        if !self.rights.drops_root() || is_own_tree {
             return Ok(tree.to_owned());
         }
         let view = self.path().join("view");

@@ -87,7 +87,8 @@ impl Kong {
             return Ok(());
         };
         self.changes.migration_facts().finish_failure = None;
-        migrations.up(|| self.state_file.set_migrating(true)).await
+        let record_unfinished = || self.state_file.set_migrating(true);
+        migrations.up(record_unfinished).await
     }
 
     /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
@@ -105,6 +106,7 @@ impl Kong {
             return Ok(());
         }
         let Some(proof) = state.proof else {
+            // The agent has not verified which releases Kong runs.
             return Ok(());
         };
 

@@ -111,7 +111,8 @@ impl Kong {
         )
     }
 
-    /// Fills the cache of [`Self::infer_environment`].
+    /// Fills the cache of [`Self::infer_environment`] before a change, whose plugins are not known
+    /// yet. It ignores failures, because the change itself renders again and reports them.
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
         let conf = self.read_conf().ok()?;
         let prepared = self.read_prepared().ok()?;

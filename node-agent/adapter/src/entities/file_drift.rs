@@ -30,6 +30,8 @@ impl Kong {
         prepared: &KongEnv,
         removed: &BTreeSet<PluginName>,
     ) -> Result<(), Failure> {
+        // Without a readable declarative configuration, or without an Admin API, there is nothing
+        // to compare.
         let Ok(Some(declared)) = self.read_declared_plugins(prepared) else {
             return Ok(());
         };
@@ -38,9 +40,13 @@ impl Kong {
         };
         // Nothing can be posted to an Admin API that is down or broken, and this reload may be what
         // repairs it.
-        if self.running_processes().is_err()
-            || has_loaded(&api, &declared.text).await.unwrap_or(true)
-        {
+        if self.running_processes().is_err() {
+            return Ok(());
+        }
+        let Ok(is_file_loaded) = has_loaded(&api, &declared.text).await else {
+            return Ok(());
+        };
+        if is_file_loaded {
             return Ok(());
         }
 

@@ -42,8 +42,11 @@ pub(super) struct Routes {
 /// Changes with the configuration of a node without a database.
 #[derive(Debug, PartialEq, Eq)]
 enum Version {
+    /// The hash that the Admin API reports.
     Hash(String),
+    /// Of a data plane without an Admin API: the version of its cached configuration.
     Cache(config_cache::Version),
+    /// Of any other node: a stamp of its declarative file, or else of its prepared settings.
     Files(u64),
 }
 
@@ -167,6 +170,7 @@ impl Routes {
         watches: &RouteWatches,
         plugins: &PluginScopes,
     ) -> Outcome {
+        // The old table holds the crowded keys, so collect them before it is replaced.
         self.note_crowded_watches();
         let former = std::mem::replace(&mut self.table, table);
         let outcome = if self.table.has_same_routes(&former) {

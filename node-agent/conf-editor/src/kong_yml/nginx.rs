@@ -62,7 +62,8 @@ pub fn without_lua_path(nginx: &str) -> String {
     text
 }
 
-/// The whole file with our entries first in the path.
+/// Returns the whole file with kctl's entries for `link_dir` first in the path. With `None`, it
+/// removes kctl's entries.
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.

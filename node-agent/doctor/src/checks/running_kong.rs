@@ -31,7 +31,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
     // Without its database Kong fails all other checks, whatever its plugins do.
     if let Some(outage) = find_database_outage(facts) {
-        // If `trouble` is set, `checks/database.rs` reports it already.
+        // `trouble` comes from `kong migrations list`, and `checks/database.rs` reports it already.
         if facts.database.trouble.is_none() {
             findings.push(Finding::of(outage));
         }
@@ -65,7 +65,8 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
         .reload_error
         .as_ref()
         .or(facts.log.emergency.as_ref())?;
-    let code = kong_messages::load_failure_code(logged_error, Code::RELOAD_NOT_TAKEN);
+    const UNKNOWN_CAUSE: Code = Code::RELOAD_NOT_TAKEN;
+    let code = kong_messages::load_failure_code(logged_error, UNKNOWN_CAUSE);
     let mut finding = Finding::error(
         Code::RELOAD_NOT_TAKEN,
         "Kong rejected the last reload and still runs the previous configuration",
@@ -73,7 +74,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
     .says(logged_error)
     .fix(facts.then_load("fix the cause"))
     .repair(Repair::Load);
-    if code != Code::RELOAD_NOT_TAKEN {
+    if code != UNKNOWN_CAUSE {
         finding = finding.detail(format!("the cause is {code}"));
     }
     Some(finding)

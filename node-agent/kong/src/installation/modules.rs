@@ -37,7 +37,8 @@ pub fn roots(search_path: &[String]) -> BTreeSet<&Path> {
         .collect()
 }
 
-/// The names of all Lua modules below `root`, such as `pl.path`.
+/// The names of all Lua modules below `root`, such as `pl.path`. Empty if `root` has more than
+/// [`MAX_ENTRIES`] entries.
 pub fn list(root: &Path) -> BTreeSet<String> {
     let mut modules = BTreeSet::new();
     let mut to_visit = vec![(root.to_owned(), String::new())];
@@ -85,7 +86,8 @@ pub fn select_shipped(
             modules.extend(parts.iter().map(|part| (*part).to_owned()));
         }
     }
-    if modules.contains("kong.meta") {
+    let has_kong_itself = modules.contains("kong.meta");
+    if has_kong_itself {
         modules
     } else {
         BTreeSet::new()

@@ -61,6 +61,8 @@ impl LogFile {
         }
     }
 
+    /// The current position. Without an open file, its numbers are zero, so that [`Self::at`]
+    /// starts at the beginning.
     pub fn mark(&self) -> LogMark {
         let ((device, inode), offset) = self
             .current
@@ -154,6 +156,7 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
         return Some(path);
     }
     let Some(tree) = ProcessTree::of(prefix) else {
+        // Kong is down, so there is no master whose rights could be checked.
         return Some(path);
     };
     let is_master_root = tree.rights.user == 0;

@@ -56,8 +56,9 @@ pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
     let plain_start_pid = guarded::read_to_string(prefix.join(PLAIN_START))
         .ok()
         .and_then(|pid| pid.trim().parse().ok());
-    tree.is_some_and(|tree| plain_start_pid == Some(tree.master.pid))
-        || commands(prefix, tree).iter().any(runs_kong)
+    let was_started_without_variables =
+        tree.is_some_and(|tree| plain_start_pid == Some(tree.master.pid));
+    was_started_without_variables || commands(prefix, tree).iter().any(runs_kong)
 }
 
 #[cfg(test)]

@@ -127,7 +127,8 @@ impl Draft {
         }
     }
 
-    /// Sets a field. The method stays, and so does HTTPS, because the caller has chosen them.
+    /// Sets a field. It never changes the method, and never goes back from HTTPS to HTTP, because
+    /// the caller of [`Self::new`] has chosen these.
     pub fn set(&mut self, field: &Field, value: String) {
         match field {
             Field::Method => {}
@@ -205,7 +206,8 @@ fn is_same_header(one: &str, other: &str) -> bool {
 }
 
 fn is_sendable_method(method: &str) -> bool {
-    !REJECTED_METHODS.contains(&method) && is_made_of(method, "")
+    let no_punctuation = "";
+    !REJECTED_METHODS.contains(&method) && is_made_of(method, no_punctuation)
 }
 
 fn is_sendable_host(host: &str) -> bool {

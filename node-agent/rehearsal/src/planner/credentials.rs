@@ -18,6 +18,10 @@ use crate::matching::route::Route;
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.
 pub const MAX_SCANNED_KEYS: usize = 20_000;
+/// The default of `key_names` in Kong's plugin `key-auth`.
+const DEFAULT_KEY_NAME: &str = "apikey";
+/// The default of `key_claim_name` in Kong's plugin `jwt`.
+const DEFAULT_KEY_CLAIM: &str = "iss";
 
 /// A credential as Kong stores it.
 pub struct Credential {
@@ -40,6 +44,7 @@ pub async fn find(
     probe: &Probe,
     routes: &[Route],
 ) -> Result<Vec<Credential>, Reason> {
+    // Only the headers and the query are read, so the scheme does not matter.
     let request = Draft::from_probe(probe, Scheme::Http);
     let mut presented = BTreeSet::new();
     for route in routes {
@@ -113,7 +118,9 @@ fn list_keys(kind: Kind, fields: &Value, request: &Draft) -> Vec<String> {
         Kind::BasicAuths => values.filter_map(basic_username).collect(),
         Kind::HmacAuths => values.filter_map(hmac_username).collect(),
         Kind::Jwts => {
-            let claim = fields["key_claim_name"].as_str().unwrap_or("iss");
+            let claim = fields["key_claim_name"]
+                .as_str()
+                .unwrap_or(DEFAULT_KEY_CLAIM);
             // A token may follow `Bearer`, or be one of several cookies.
             let words = values.flat_map(|value| value.split([' ', ';', '=']));
             words.filter_map(|word| jwt_claim(word, claim)).collect()
@@ -125,7 +132,7 @@ fn list_keys(kind: Kind, fields: &Value, request: &Draft) -> Vec<String> {
 fn list_api_keys(fields: &Value, request: &Draft) -> Vec<String> {
     let mut names = row::texts(&fields["key_names"]);
     if names.is_empty() {
-        names.push("apikey");
+        names.push(DEFAULT_KEY_NAME);
     }
     let places = names.into_iter().flat_map(|name| {
         [

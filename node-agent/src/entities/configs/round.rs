@@ -150,6 +150,7 @@ impl ConfigWorker {
             self.mark_revision_applied(&remaining, report);
         }
         let Some((_, set)) = &self.cached_set else {
+            // Not reached: the set was fetched above.
             return Ok(RoundOutcome::WroteNothing);
         };
 
@@ -274,6 +275,7 @@ impl ConfigWorker {
                 digest,
                 since: Instant::now(),
             });
+            // Rounds that stop early do not need the set.
             self.cached_set = None;
         }
     }
@@ -297,7 +299,8 @@ impl ConfigWorker {
         // Open the window first. If the lease lapses at any time after the leader's confirmation,
         // the window then stops the remaining writes.
         let window = WriteWindow::new(&self.lease);
-        if must_confirm_task(changes_entities || edit.is_some()) {
+        let will_write = changes_entities || edit.is_some();
+        if must_confirm_task(will_write) {
             self.exchange.confirm(task).await?;
         }
 
@@ -654,8 +657,9 @@ fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [W
         let change = &changes[write.change];
         change.instance_name.is_some() || change.old_instance_name.is_some()
     };
+    let is_deletion = |write: &Write| write.body.is_none();
     let can_share_batch =
-        |a: &Write, b: &Write| a.body.is_some() == b.body.is_some() && !is_named(a) && !is_named(b);
+        |a: &Write, b: &Write| is_deletion(a) == is_deletion(b) && !is_named(a) && !is_named(b);
     writes.chunk_by(can_share_batch).collect()
 }
 

@@ -30,6 +30,7 @@ impl Kong {
             return;
         }
 
+        // Without a readable kong.conf, a configured server could seem unused, so none is removed.
         let is_conf_known = self.detect_version().await.is_ok() && self.read_conf().is_ok();
         let configured_homes = self.configured_homes();
         let tree = ProcessTree::of(self.prefix());

@@ -165,6 +165,7 @@ impl RehearsalKong {
             Answer::TimedOut => TRACE_LIMIT_AFTER_HANG,
             _ => REQUEST_LIMIT,
         };
+        // A control request without instructions fetches the trace of the request above.
         match self.observer.control(&Instructions::default(), limit).await {
             Ok(trace) if self.worker.is_none_or(|pid| pid == trace.worker) => (answer, Some(trace)),
             Err(Answer::TimedOut) => (Answer::TimedOut, None),
@@ -210,7 +211,8 @@ fn find_denied_files(text: &str, plugin: &str) -> Vec<Call> {
         .map(|line| Call {
             plugin: plugin.to_owned(),
             need: Some(Need::Files),
-            // The need of a timer excuses only a failed request, and not every difference.
+            // Count a denial that the request did not wait for as a timer's. The comparison then
+            // accepts it as the cause of a failed request, but not of every difference.
             is_timer: !is_awaited_by_request(line),
             ..Call::default()
         })

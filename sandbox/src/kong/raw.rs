@@ -64,6 +64,8 @@ const SIG_BLOCK: c_int = 0;
 const SIG_UNBLOCK: c_int = 1;
 const PROT_READ_WRITE: c_int = 3;
 const MAP_SHARED_ANONYMOUS: c_int = 0x21;
+const NO_FILE: c_int = -1;
+const MAP_FAILED: isize = -1;
 
 /// The signals that an nginx master handles.
 const MASTER_SIGNALS: [c_int; 8] = [
@@ -162,11 +164,11 @@ pub fn shared_cells(count: usize) -> io::Result<&'static [AtomicU64]> {
             bytes,
             PROT_READ_WRITE,
             MAP_SHARED_ANONYMOUS,
-            -1,
+            NO_FILE,
             0,
         )
     };
-    if address as isize == -1 {
+    if address as isize == MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the mapping is page aligned, zeroed, `bytes` long, never unmapped, and only ever used

@@ -106,6 +106,7 @@ impl Format {
             let variable = &part[..part.len() - literal.len()];
             match request.read_variable(variable) {
                 Some(value) => self.escape.append(&value, &mut line),
+                // nginx writes `-` for a missing value, but only with its default escaping.
                 None if self.escape == Escape::Default => line.push(b'-'),
                 None => {}
             }

@@ -41,6 +41,8 @@ impl Conf {
     /// The `configuration` object of `GET /`.
     pub fn to_json(&self) -> Value {
         let mut object = Map::new();
+        // A list that is not set appears as an empty Lua table. The next loop overwrites those that
+        // are set.
         for (key, kind) in defaults::OPTIONAL {
             if *kind == Kind::List {
                 object.insert((*key).to_owned(), json!({}));

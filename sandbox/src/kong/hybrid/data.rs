@@ -40,6 +40,7 @@ pub fn follow_control_plane(node: &Rc<Node>) {
                 && text != last_rejected
                 && let Err(error) = apply_config(&node, &text)
             {
+                // This imitates Kong's own log line, including its position in the source.
                 log::write(
                     "error",
                     &format!(

@@ -60,9 +60,11 @@ impl Tls {
             WebPkiClientVerifier::no_client_auth()
         };
 
+        // Each setting is a comma-separated list of files; take the last.
         let [cert, key] = Conf::certificate_settings(server)
             .map(|setting| conf.text(&setting).rsplit(',').next().unwrap_or_default());
         let chain = CertificateDer::pem_file_iter(cert)?.collect::<Result<_, _>>()?;
+        // The stand-in offers one version only: TLS 1.3 if the setting lists it.
         let version = if directive("ssl_protocols").contains("TLSv1.3") {
             &TLS13
         } else {

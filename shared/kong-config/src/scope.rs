@@ -297,7 +297,7 @@ impl<'a> Index<'a> {
         let ids = self.resolve_ids(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
-            // A consumer without a username may still have a custom id.
+            // For a consumer without a username, `reference` is still its id. Prefer its custom id.
             if part == ScopeKind::Consumer
                 && let Some(custom_id) = self.custom_ids.name_of(&reference)
             {

@@ -13,6 +13,8 @@ use super::{tar, zip};
 
 /// Bytes of a tar header.
 const BLOCK: usize = 512;
+/// The path for a read error that concerns the archive itself, and none of its entries.
+const NO_ENTRY: &str = "";
 /// The set-user-id and set-group-id bits of a Unix mode.
 pub(super) const SET_ID_BITS: u32 = 0o6000;
 
@@ -28,10 +30,10 @@ pub(super) fn read<R: Read + Seek>(
     unpack_budget: &mut u64,
 ) -> Result<(), Fault> {
     let mut head = [0; BLOCK];
-    let len = fill(&mut input, &mut head).map_err(|e| read_error(&e, ""))?;
+    let len = fill(&mut input, &mut head).map_err(|e| read_error(&e, NO_ENTRY))?;
     input
         .seek(SeekFrom::Start(0))
-        .map_err(|e| read_error(&e, ""))?;
+        .map_err(|e| read_error(&e, NO_ENTRY))?;
     let head = &head[..len];
     match head {
         // A zip with entries, or an empty one.
@@ -60,7 +62,7 @@ fn read_gzipped_tar(
         bytes_left: unpack_budget,
     };
     let mut first_block = [0; BLOCK];
-    let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
+    let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, NO_ENTRY))?;
     let is_empty_tar = first_block == [0; BLOCK];
     let is_tar = len == BLOCK && (tar::is_header(&first_block) || is_empty_tar);
     if !is_tar {

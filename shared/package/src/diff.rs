@@ -111,7 +111,8 @@ fn as_text(file: Option<&PackagedFile>) -> Option<&str> {
     let Some(PackagedFile { entry, bytes }) = file else {
         return Some("");
     };
+    let is_loaded = bytes.len() as u64 == entry.size;
     std::str::from_utf8(bytes)
         .ok()
-        .filter(|text| text.len() as u64 == entry.size && !text.contains('\0'))
+        .filter(|text| is_loaded && !text.contains('\0'))
 }

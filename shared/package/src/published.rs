@@ -56,8 +56,9 @@ impl RockContents {
         let mut modules = Vec::new();
         let mut left_out = Vec::new();
         for (module, path) in listing {
+            let is_module = path::module_stem(&module).is_some();
             match tree.nodes.get(&path) {
-                _ if path::module_stem(&module).is_none() => left_out.push(module),
+                _ if !is_module => left_out.push(module),
                 Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
                 Some(Node::File(Body::OverLimit(size))) => {
                     return Err(file_too_large(&path, *size));
@@ -308,7 +309,8 @@ fn list_entry_points(tree: &Tree) -> Listing {
     listing
 }
 
-/// The modules that a rockspec lists. All of them must exist and be Lua.
+/// The files that a rockspec installs. Its modules must exist and be Lua. Its precompiled libraries
+/// and other files are listed only if they exist.
 fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     // The rockspec's build or hooks run commands, which kctl does not do here.
     if let Some(refusal) = &spec.refusal {

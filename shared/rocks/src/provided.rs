@@ -48,6 +48,7 @@ pub struct Provided {
 }
 
 impl KongRocks {
+    /// A version that cannot be parsed counts as the newest in the tables.
     fn major_minor(&self) -> (u16, u16) {
         kong_major_minor(&self.version).unwrap_or(NEWEST_KNOWN)
     }
@@ -63,6 +64,7 @@ impl KongRocks {
 
     /// All rocks of this Kong, with their versions where known.
     fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
+        // A Kong that is older than the tables gets their oldest entries.
         let kong = self.major_minor().max(OLDEST_KNOWN);
         // A node's report may lack Kong's indirect dependencies. So start with the table, if it
         // covers this version or there is no report. Reported versions then override it.
@@ -98,6 +100,7 @@ fn look_up_rocks(table: &str, kong: (u16, u16)) -> BTreeMap<String, Option<RockV
             && let Some(version) = version_in_kong(history, kong)
             && version != NO_LONGER_SHIPPED
         {
+            // The version `?` does not parse, and so becomes `None`: unknown.
             rocks.insert(name.to_owned(), RockVersion::parse(version));
         }
     }

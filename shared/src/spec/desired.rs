@@ -160,8 +160,8 @@ impl NodeSpec {
             }
         }
         if level < Level::FOUR {
-            // Such an agent then rejects the artifact of a release in Go, and follows the rest of
-            // the spec.
+            // These agents do not know `runtime`, so present every release as Lua. An agent then
+            // rejects only the artifact of a release in Go, and follows the rest of the spec.
             for plugin in self.plugins.values_mut() {
                 let as_lua = |release| ReleaseRef {
                     runtime: Runtime::Lua,

@@ -68,7 +68,7 @@ impl Counts {
             .saturating_add(self.server_errors)
     }
 
-    /// Counts answers by the first digit of their status.
+    /// Counts answers by `class`, the first digit of their status as an ASCII character.
     pub fn add_answers(&mut self, class: u8, count: u64) {
         let counter = match class {
             b'1'..=b'3' => &mut self.successes,
@@ -82,6 +82,7 @@ impl Counts {
     /// Scales every count, rounding up, as if the stretch had lasted `ms` at the same rates.
     fn scale_to(self, ms: u64) -> Self {
         let whole_ms = self.ms.max(1);
+        // Zipping with itself serves as a `map` over all counts.
         self.zip(self, |count, _| count.saturating_mul(ms).div_ceil(whole_ms))
     }
 

@@ -43,7 +43,9 @@ impl<'a> Entities<'a> {
     /// Reads a field at the top of a file that is not one of [`HEADER_FIELDS`].
     pub fn read(&mut self, kind: &'a str, list: &'a Node, problems: &mut DeckProblems) {
         if ENTITY_KINDS.contains(&kind) {
-            return self.read_list(kind, list, kind, None, problems);
+            // At the top of the file, a list's path is its name, and no entity surrounds it.
+            let (path, parent) = (kind, None);
+            return self.read_list(kind, list, path, parent, problems);
         }
 
         let correction = known::correct_typo(kind, &PLUGIN_HOLDERS);
@@ -121,6 +123,7 @@ impl<'a> Entities<'a> {
                 name if ENTITY_KINDS.contains(&name)
                     && value.elements().iter().all(Node::is_map) =>
                 {
+                    // Only plugins need their parent, and these are other entities.
                     self.read_list(name, value, &path(), None, problems);
                 }
                 name => {

@@ -206,6 +206,7 @@ impl<'a> Entities<'a> {
         let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
             let text = if let Some(reference) = entity.fields.get(part.as_str()) {
+                // A reference that is no plain string, such as `{id: …}`, gives no prediction.
                 reference.as_str()?
             } else if let Some(&nested_in) = entity.parents.get(part.as_str()) {
                 self.all[nested_in].id.as_deref()?

@@ -72,6 +72,8 @@ impl Listing {
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
+        // Without `exact_scope`, the request filters nothing. It only decides which configurations
+        // are marked as effective.
         let selection = match &self.request {
             Some(scope) if self.exact_scope => Selection::of_scope(scope, stored, kong, index),
             _ => Selection::All,
@@ -169,7 +171,7 @@ impl Listing {
         configs
     }
 
-    /// Describes an entity as a user would, with its id.
+    /// Describes an entity as a user would, with its id. `None` if the row is no plugin entity.
     pub(super) fn export_row(
         &self,
         row: &Row,
@@ -242,7 +244,9 @@ fn find_effective<'a>(
 
     let mut enabled_by_plugin: BTreeMap<&str, Vec<&Row>> = BTreeMap::new();
     for row in &kong.rows {
-        if row.fields.unpack().get("enabled").and_then(Value::as_bool) != Some(false) {
+        let is_disabled =
+            row.fields.unpack().get("enabled").and_then(Value::as_bool) == Some(false);
+        if !is_disabled {
             enabled_by_plugin.entry(&row.plugin).or_default().push(row);
         }
     }

@@ -32,6 +32,8 @@ use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, path};
 /// How to replace a plugin that is built in an old form.
 const REBUILD_HINT: &str = "build it as an executable with go-pdk 0.7 or later, whose main calls \
                             server.StartServer: go get github.com/Kong/go-pdk@latest";
+/// Runs `-dump` as the current user, or as `nobody` in place of root.
+const DEFAULT_USER: Option<(u32, u32)> = None;
 
 /// The builds of one plugin.
 struct PluginBuilds {
@@ -118,7 +120,8 @@ pub fn load(
     }))
 }
 
-/// The plugins that have an executable for Linux at `path`. It runs none of them.
+/// The plugins that have an executable for Linux at `path`; empty if `path` cannot be read. It runs
+/// none of them.
 pub fn list_plugins(path: &Path) -> BTreeSet<String> {
     let go_files = GoFiles::read(path, &[]).unwrap_or_default();
     go_files
@@ -146,7 +149,7 @@ pub fn query_priority(package: &Package, variables: &BTreeMap<String, String>) -
         );
     }
     let (_dir, file) = write_temporary_executable(&package.plugin, executable, &data).ok()?;
-    Dump::query(&file, options.args(), None, variables)
+    Dump::query(&file, options.args(), DEFAULT_USER, variables)
         .ok()?
         .priority()
 }
@@ -366,7 +369,7 @@ fn run_dump(
             )
         })?;
 
-    Dump::query(&file, args, None, &BTreeMap::new()).map_err(|why| {
+    Dump::query(&file, args, DEFAULT_USER, &BTreeMap::new()).map_err(|why| {
         Fault::new(
             Code::NO_PLUGIN_FOUND,
             format!("{} with -dump {why}", quote_name(path)),

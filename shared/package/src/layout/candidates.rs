@@ -325,6 +325,8 @@ pub(super) fn pick<'c>(
         );
     }
 
+    // All matches are copies of one plugin: without `wanted`, the caller has already ruled out
+    // different names.
     pick_among_copies(tree, matches)
 }
 

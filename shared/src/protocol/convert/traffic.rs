@@ -38,10 +38,12 @@ impl Wire<pb::Probe> for Probe {
 
     fn from_wire(proto: pb::Probe) -> Result<Self, Fault> {
         // `parse` validates only method and status here; path and headers are copied below.
+        let no_host = "";
+        let no_headers: &[String] = &[];
         let probe = Self::parse(
             &format!("{} /", proto.method),
-            "",
-            &[],
+            no_host,
+            no_headers,
             proto.status.unwrap_or_default(),
         )?;
         if !proto.path.starts_with('/') {

@@ -10,10 +10,14 @@ use super::constants::Constants;
 use super::parser::add_file;
 use super::program::{Access, Form, Kind, Node, NodeId, Program};
 use super::requires::{self, Require};
+use super::tokens::tokenize;
 
 /// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work
 /// on hostile input.
 const MAX_SCAN: usize = 256 * 1024;
+/// How many tokens are scanned, because each costs the parser about 250 bytes. Only a file with
+/// fewer than two bytes per token reaches this limit before [`MAX_SCAN`].
+const MAX_TOKENS: usize = MAX_SCAN / 2;
 /// How many findings of each kind are kept; a handler has far fewer.
 const MAX_FINDINGS: usize = 2048;
 
@@ -69,16 +73,26 @@ const WATCHED_FUNCTIONS: &[&str] = &[
     "dofile",
 ];
 
+/// The beginning of a chunk that is within [`MAX_SCAN`] and [`MAX_TOKENS`].
+fn cut_to_limits(source: &[u8]) -> &[u8] {
+    // A token has at least one byte, so a short chunk needs no count.
+    if source.len() <= MAX_TOKENS {
+        return source;
+    }
+    let head = &source[..source.len().min(MAX_SCAN)];
+    let (_, spans) = tokenize(head);
+    match spans.get(MAX_TOKENS) {
+        Some(first_excess) => &head[..first_excess.bytes.start],
+        None => head,
+    }
+}
+
 impl Scan {
     /// Scans a chunk. Accepts any bytes.
     pub fn of(source: &[u8]) -> Self {
         let mut program = Program::default();
         let no_file_name = "";
-        add_file(
-            &mut program,
-            no_file_name,
-            &source[..source.len().min(MAX_SCAN)],
-        );
+        add_file(&mut program, no_file_name, cut_to_limits(source));
         let constants = Constants::of(&program);
         let shared = find_ngx_shared(&program);
         Self {

@@ -215,7 +215,7 @@ fn choose_all_if_wanted(mut source: Source) -> Source {
     source
 }
 
-/// Returns a copy of the source for each of its choices. A source without choices stays as it is,
+/// Returns a copy of the source for each of its choices. A source without choices is unchanged,
 /// with the command's own options.
 fn split_by_choice(source: Source) -> Vec<Source> {
     if !source.has_choices() {

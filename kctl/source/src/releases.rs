@@ -14,7 +14,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 #[derive(Debug)]
 pub(super) struct ClusterReleases {
-    /// Stored releases with the same plugin and version as one that the command installs. Their
+    /// Stored releases whose plugin and version the command installs again. Their
     /// modules must be chosen again, so that a repeated install gives the same release.
     same_version: Vec<OtherRelease>,
     /// The releases of the installed plugins that the command does not replace.

@@ -21,7 +21,7 @@ pub struct WaitingOn {
 /// Why each live operation does not move.
 pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
 
-/// The reason that a person gave, in parentheses; empty if there is none.
+/// Puts a person's reason in parentheses. An empty reason gives an empty text.
 pub(crate) fn format_reason(reason: &str) -> String {
     if reason.is_empty() {
         String::new()

@@ -130,7 +130,7 @@ fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
         .fold(release.registered_at, Timestamp::max)
 }
 
-/// Deletes the releases, given with their versions. Skips those that have gone already, so that two
+/// Deletes the releases, given with their versions. Skips already deleted releases, so that two
 /// requests may overlap.
 pub(super) fn prune(
     state: &mut ClusterState,

@@ -4,7 +4,7 @@
 //! decK, Kong's tool for declarative files, has yet to create. The request brings these schemas and
 //! objects as *assumptions*, and an agent compares as if Kong had them.
 //!
-//! The *forecast* adds two lists to the comparison. An *awaited* object is an assumed one that a
+//! The *forecast* adds two lists to the comparison. An *awaited* object is an assumed object that a
 //! configuration needs. An *inherited* configuration is in Kong already, and an assumed schema will
 //! apply to it.
 

@@ -104,7 +104,8 @@ impl<'a> PluginInGroup<'a> {
     pub fn from_request(request: &'a PageRequest) -> Result<Self, Fault> {
         let name = &request.name;
         let requested_group = &request.query.group;
-        let (all_groups, all_nodes) = (None, None);
+        let all_groups = None;
+        let all_nodes = None;
         let mut history = request.reads().history(all_groups, name);
         let mut operations = request.reads().operation_outlines(usize::MAX, all_nodes);
         operations.retain(|operation| operation.plugins.contains(name));

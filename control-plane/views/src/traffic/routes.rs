@@ -70,7 +70,7 @@ pub(super) fn compare(
     }
 }
 
-/// Lists the routes with answers: those that differ most come first, then the busiest.
+/// Lists the routes with answers: the most changed routes first, then the busiest.
 fn rank_routes<'a>(old: &Side<'a>, new: &Side<'a>) -> Vec<ComparedRoute<'a>> {
     let reports = old.reports().chain(new.reports());
     let mut labels = BTreeMap::new();

@@ -71,7 +71,7 @@ pub(super) struct Evaluation<'a, 'f> {
     loaded_parameters: BTreeSet<NodeId>,
     /// The value of each node.
     pub values: Vec<Value<'a>>,
-    /// The arguments of loaders that name a module, without those that only pass on a parameter.
+    /// The arguments of loaders that name a module. A forwarded parameter does not count.
     pub modules: Vec<NodeId>,
 }
 

@@ -11,7 +11,7 @@ use crate::commands::plugin::diff::FieldChange;
 #[derive(Debug, Default, Serialize)]
 pub struct Install {
     pub plugin: String,
-    /// The installed version; empty if there is none.
+    /// The installed version; empty if the plugin is not installed.
     pub from: String,
     pub to: String,
     pub digest: String,

@@ -22,7 +22,7 @@ impl Kong {
     ///
     /// # Errors
     /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays
-    /// prepared from the file, whatever runs.
+    /// prepared from the file, regardless of the running configuration.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;
         self.detect_version().await?;

@@ -340,7 +340,7 @@ impl Sources {
         }
     }
 
-    /// Adds batches to the answers by route. Leaves out those that span a reload, because either
+    /// Adds batches to the answers by route. Skips a batch that spans a reload, because either
     /// release may have sent them.
     pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
         batches.retain(|batch| {

@@ -44,7 +44,8 @@ impl<'a> Entities<'a> {
     pub fn read(&mut self, kind: &'a str, list: &'a Node, problems: &mut DeckProblems) {
         if ENTITY_KINDS.contains(&kind) {
             // At the top of the file, a list's path is its name, and no entity surrounds it.
-            let (path, parent) = (kind, None);
+            let path = kind;
+            let parent = None;
             return self.read_list(kind, list, path, parent, problems);
         }
 

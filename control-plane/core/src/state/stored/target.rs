@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The nodes of a group that get a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// All nodes of the group, including those that join later.
+    /// All nodes of the group, including nodes that join later.
     AllNodes,
     Nodes(BTreeSet<NodeId>),
 }

@@ -4,7 +4,7 @@
 //! *inherits*, and gets those of the files afterwards. It must accept both.
 //!
 //! An inherited configuration is *requested* if the files replace or delete it. Its *dropped* values
-//! are those that the release has no fields for. A plugin is *deferred* if only Kong can load its
+//! have no field in the new release. A plugin is *deferred* if only Kong can load its
 //! schema; its values are then checked after the install. The linter imitates some of Kong's rules,
 //! and an objection is *certain* only if no imitation had a part in it.
 

@@ -46,13 +46,7 @@ pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
     warn_if_unsafe(node, &request);
     load_plugin_routes(node, &request);
     if node.admin.get() == AdminApi::Broken {
-        let mut response = Response::new(Body::from(BROKEN_PAGE));
-        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-        response.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("text/html; charset=UTF-8"),
-        );
-        return response;
+        return broken_page();
     }
     if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers)
     {
@@ -67,31 +61,41 @@ pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
         .split('/')
         .filter(|segment| !segment.is_empty())
         .collect();
-    let answer = match route(node, &request, &segments) {
-        Some(answer) => answer,
-        None => match plugin_routes::call(node, &request).await {
-            Some(response) => return response,
-            None => Err(ApiError::not_found()),
-        },
-    };
-    respond(answer)
+    if let Some(answer) = route(node, &request, &segments) {
+        return respond(answer);
+    }
+    plugin_routes::call(node, &request)
+        .await
+        .unwrap_or_else(|| respond(Err(ApiError::not_found())))
+}
+
+fn broken_page() -> Response {
+    let mut response = Response::new(Body::from(BROKEN_PAGE));
+    *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/html; charset=UTF-8"),
+    );
+    response
 }
 
 /// Loads the plugins' `api.lua` at a worker's first request. If one throws, the worker's Admin API
 /// stays broken, and each later request logs that.
 fn load_plugin_routes(node: &Node, request: &Incoming) {
-    let error = match node.admin.get() {
-        AdminApi::Loaded => return,
-        AdminApi::Unloaded => {
-            let Err(error) = node.engine.call::<()>("load_api", ()) else {
-                node.admin.set(AdminApi::Loaded);
-                return;
-            };
-            node.admin.set(AdminApi::Broken);
-            error.to_string()
-        }
-        AdminApi::Broken => REPEATED_LOAD_ERROR.to_owned(),
-    };
+    match node.admin.get() {
+        AdminApi::Loaded => {}
+        AdminApi::Unloaded => match node.engine.call::<()>("load_api", ()) {
+            Ok(()) => node.admin.set(AdminApi::Loaded),
+            Err(error) => {
+                node.admin.set(AdminApi::Broken);
+                log_load_error(&error.to_string(), request);
+            }
+        },
+        AdminApi::Broken => log_load_error(REPEATED_LOAD_ERROR, request),
+    }
+}
+
+fn log_load_error(error: &str, request: &Incoming) {
     let error = error.trim_start_matches("runtime error: ");
     let context = log_context(request);
     log::write(
@@ -114,6 +118,7 @@ pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
             Ok(()) => Ok((200, json!({"message": "ready"}))),
             Err(reason) => Ok((503, json!({"message": reason}))),
         },
+        // `kong drain` sends this request.
         (&Method::POST, "/status" | "/status/ready") => {
             let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
             node.shared.set_draining(body["status"] == "draining");
@@ -125,7 +130,7 @@ pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
     respond(answer)
 }
 
-/// Answers a data plane.
+/// Answers a data plane's poll with a new configuration, or with 204 if there is none for it.
 pub fn serve_cluster(node: &Rc<Node>, request: &Incoming) -> Response {
     match hybrid::answer_poll(node, request) {
         Ok(Some(text)) => Response::new(Body::from(text)),
@@ -134,7 +139,8 @@ pub fn serve_cluster(node: &Rc<Node>, request: &Incoming) -> Response {
     }
 }
 
-/// Answers `GET /metrics`, which both APIs serve. `None` for any other request.
+/// Answers `GET /metrics`, which both APIs serve. `None` for any other request, and while the
+/// plugin `prometheus` is not loaded.
 fn try_metrics(node: &Node, request: &Incoming) -> Option<Response> {
     let is_scrape = request.parts.method == Method::GET && request.parts.uri.path() == "/metrics";
     if is_scrape {

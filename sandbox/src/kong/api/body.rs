@@ -10,7 +10,7 @@ use crate::kong::exchange::Incoming;
 pub struct DecodedBody {
     /// The fields.
     pub value: Value,
-    /// Whether every value is text that the schema has to interpret.
+    /// True for a form. All its values are text, which the entity's schema converts to their types.
     pub is_text: bool,
 }
 

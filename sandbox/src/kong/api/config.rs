@@ -66,7 +66,11 @@ struct PostedConfig {
     can_check_hash: bool,
 }
 
-/// Finds the configuration in a request: the whole body, or its field `config`.
+/// Finds the configuration in a request. A client can send it in three ways:
+///
+/// - as the fields of the body: `{"_format_version": "3.0", "services": […]}`;
+/// - as text in the field `config` of a JSON body or a form;
+/// - as a body of another content type, such as YAML.
 fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
     let content_type = request.content_type();
     let raw = String::from_utf8_lossy(&request.body).into_owned();
@@ -104,10 +108,8 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
         can_check_hash,
     } = read_posted_config(request)?;
     // With `check_hash=1`, Kong skips a configuration that it has already.
-    if can_check_hash
-        && query["check_hash"] == "1"
-        && node.store().read()?.hash == encoding::md5(text.as_bytes())
-    {
+    let skips_unchanged = can_check_hash && query["check_hash"] == "1";
+    if skips_unchanged && node.store().read()?.hash == encoding::md5(text.as_bytes()) {
         return Ok((304, Value::Null));
     }
 

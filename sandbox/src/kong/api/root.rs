@@ -33,12 +33,7 @@ const SHARED_DICTS: [(&str, &str, &str); 11] = [
 /// Answers `GET /` with the fields that the simulated version of Kong has.
 pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     let host = node.engine.host();
-    // A bug of Kong 3.9: the worker that runs a plugin server tries to encode the server's process
-    // as part of the configuration, and fails.
-    if since(3, 9, 0)
-        && host.worker_id.get() == Some(0)
-        && plugin_servers::has_start_command(&host.conf)
-    {
+    if hits_plugin_server_bug(node) {
         return Err(ApiError::unexpected());
     }
 
@@ -57,12 +52,28 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     if since(0, 11, 0) {
         body["node_id"] = json!(host.node_id);
     }
+    add_pids(&mut body, node.master, &workers);
+    if since(3, 6, 0) {
+        body["edition"] = json!("community");
+    }
+    Ok((200, body))
+}
+
+/// Whether `GET /` fails by a bug of Kong 3.9: the first worker, which runs the plugin servers,
+/// tries to encode a server's process as part of the configuration.
+fn hits_plugin_server_bug(node: &Node) -> bool {
+    let host = node.engine.host();
+    let is_first_worker = host.worker_id.get() == Some(0);
+    since(3, 9, 0) && is_first_worker && plugin_servers::has_start_command(&host.conf)
+}
+
+fn add_pids(body: &mut Value, master: i32, workers: &[u64]) {
     if since(2, 3, 3) {
         let mut pids = Map::new();
         if !workers.is_empty() {
             pids.insert("workers".to_owned(), json!(workers));
         }
-        pids.insert("master".to_owned(), json!(node.master));
+        pids.insert("master".to_owned(), json!(master));
         body["pids"] = json!(pids);
     } else if since(0, 10, 0) {
         // These versions show their workers' pids only in the keys of the random seeds.
@@ -72,10 +83,6 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
             .collect();
         body["prng_seeds"] = json!(seeds);
     }
-    if since(3, 6, 0) {
-        body["edition"] = json!("community");
-    }
-    Ok((200, body))
 }
 
 /// The loaded plugins: a list of names before Kong 0.9, then a map, and since 3.0 with versions.
@@ -109,7 +116,7 @@ fn worker_pids(node: &Node, request: &Incoming) -> Vec<u64> {
     for number in 0..node.workers {
         match node.shared.worker(number) {
             Some(pid) => pids.push(pid),
-            // Older versions have no field `pids`, and so do not miss one.
+            // Older versions have no field `pids`, so they log no error about a missing pid.
             None if !since(2, 3, 3) => {}
             None => log::write(
                 "error",

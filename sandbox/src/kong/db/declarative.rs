@@ -4,6 +4,7 @@
 //! duplicates and dangling references. Errors have Kong's wording, and are nested like the file.
 
 mod entry;
+mod error_text;
 mod error_tree;
 mod flattened;
 mod ids;
@@ -44,7 +45,7 @@ impl ParseError {
     fn invalid(errors: Map<String, Value>, document: Value) -> Box<Self> {
         let fields = Value::Object(errors);
         Box::new(Self {
-            text: render_errors(&fields, "", 0),
+            text: error_text::render(&fields),
             fields: Some(fields),
             document,
             is_thrown: false,
@@ -117,19 +118,7 @@ const META_KEYS: [&str; 4] = ["_format_version", "_transform", "_comment", "_ign
 
 /// Reads a configuration, and validates each entity with `apply_schema`.
 pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
-    let root = first_document(text).map_err(|error| {
-        ParseError::plain(format!("failed parsing declarative configuration: {error}"))
-    })?;
-    // Kong's own Lua code crashes on a list, with this message.
-    if root.is_array() {
-        return Err(ParseError::thrown(
-            "attempt to concatenate local 'item' (a nil value)".to_owned(),
-        ));
-    }
-    if !root.is_object() {
-        let text = "failed parsing declarative configuration: expected an object";
-        return Err(ParseError::plain(text.to_owned()));
-    }
+    let root = parse_top_level_object(text)?;
 
     let mut errors = root_errors(&root);
     let mut tree = Tree::new(&root);
@@ -144,6 +133,7 @@ pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data
 
     let conflicts = tree.find_conflicts().map_err(ParseError::thrown)?;
     if !conflicts.is_empty() {
+        // These errors quote each entity with the id that Kong has derived from its name.
         return Err(ParseError::invalid(conflicts, tree.with_ids(root)));
     }
 
@@ -157,6 +147,23 @@ pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data
         super::EMPTY_HASH.clone_into(&mut data.hash);
     }
     Ok(data)
+}
+
+fn parse_top_level_object(text: &str) -> Result<Value, Box<ParseError>> {
+    let root = first_document(text).map_err(|error| {
+        ParseError::plain(format!("failed parsing declarative configuration: {error}"))
+    })?;
+    // Kong's own Lua code crashes on a list, with this message.
+    if root.is_array() {
+        return Err(ParseError::thrown(
+            "attempt to concatenate local 'item' (a nil value)".to_owned(),
+        ));
+    }
+    if !root.is_object() {
+        let text = "failed parsing declarative configuration: expected an object";
+        return Err(ParseError::plain(text.to_owned()));
+    }
+    Ok(root)
 }
 
 /// Kong accepts a byte order mark and merge keys, and ignores further documents.
@@ -182,43 +189,25 @@ fn root_errors(root: &Value) -> Map<String, Value> {
     }
 
     for (key, value) in root.as_object().into_iter().flatten() {
-        let expects_list = KINDS.contains(&key.as_str()) || OTHER_KINDS.contains(&key.as_str());
-        // In Lua, `{}` is also an empty list.
-        let is_list_or_empty = value.is_array() || value.is_null() || *value == json!({});
-        if expects_list && !is_list_or_empty {
-            errors.insert(key.clone(), json!("expected an array"));
-        } else if !expects_list && !META_KEYS.contains(&key.as_str()) {
-            errors.insert(key.clone(), json!("unknown field"));
+        if let Some(error) = top_level_key_error(key, value) {
+            errors.insert(key.clone(), json!(error));
         }
     }
     errors
 }
 
-/// Kong's indented rendering of the errors of a file. `list` is the name of the list that `errors`
-/// belongs to, and empty if `errors` is not a list.
-fn render_errors(errors: &Value, list: &str, depth: usize) -> String {
-    let indent = "  ".repeat(depth);
-    let line = |head: String, error: &Value, name: &str| match error {
-        Value::Object(_) | Value::Array(_) => {
-            format!("{indent}{head}:\n{}", render_errors(error, name, depth + 1))
-        }
-        other => format!("{indent}{head}: {}", other.as_str().unwrap_or_default()),
-    };
-    let lines: Vec<String> = match errors {
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(name, error)| line(format!("in '{name}'"), error, name))
-            .collect(),
-        Value::Array(items) => {
-            let invalid_items = items
-                .iter()
-                .enumerate()
-                .filter(|(_, error)| !error.is_null());
-            invalid_items
-                .map(|(at, error)| line(format!("- in entry {} of '{list}'", at + 1), error, ""))
-                .collect()
-        }
-        _ => Vec::new(),
-    };
-    lines.join("\n")
+fn top_level_key_error(key: &str, value: &Value) -> Option<&'static str> {
+    if META_KEYS.contains(&key) {
+        return None;
+    }
+    let is_entity_list = KINDS.contains(&key) || OTHER_KINDS.contains(&key);
+    if !is_entity_list {
+        return Some("unknown field");
+    }
+    match value {
+        Value::Array(_) | Value::Null => None,
+        // In Lua, `{}` is also an empty list.
+        Value::Object(fields) if fields.is_empty() => None,
+        _ => Some("expected an array"),
+    }
 }

@@ -45,6 +45,14 @@ impl ApiError {
         Self::plain(405, "Method not allowed")
     }
 
+    /// An error of Kong's datastore layer. `code` and `name` are Kong's identifiers for its type.
+    pub fn coded(status: u16, code: u8, name: &str, message: String) -> Self {
+        Self {
+            status,
+            body: json!({"code": code, "name": name, "message": message}),
+        }
+    }
+
     /// 400 with the errors of a schema by field.
     pub fn schema_violation(fields: Value) -> Self {
         let message = summarize("schema violation", "schema violations", &fields);
@@ -79,14 +87,6 @@ impl ApiError {
     /// 400 for the `size` of a list request.
     pub fn invalid_size(message: &str) -> Self {
         Self::coded(400, 9, "invalid size", message.to_owned())
-    }
-
-    /// An error of Kong's datastore layer. `code` and `name` are Kong's identifiers for its type.
-    pub fn coded(status: u16, code: u8, name: &str, message: String) -> Self {
-        Self {
-            status,
-            body: json!({"code": code, "name": name, "message": message}),
-        }
     }
 
     /// Adds the fields that caused the error.
@@ -152,16 +152,14 @@ fn summarize(singular: &str, plural: &str, fields: &Value) -> String {
     for error in fields["@entity"].as_array().into_iter().flatten() {
         parts.push(error_text(error));
     }
-    for (name, error) in sorted_entries(fields)
-        .into_iter()
-        .filter(|(name, _)| name != "@entity")
-    {
+    for (name, error) in sorted_entries(fields) {
+        if name == "@entity" {
+            continue;
+        }
         if error.is_object() || error.is_array() {
-            parts.extend(
-                sorted_entries(error)
-                    .into_iter()
-                    .map(|(inner, error)| format!("{name}.{inner}: {}", error_text(error))),
-            );
+            for (subfield, error) in sorted_entries(error) {
+                parts.push(format!("{name}.{subfield}: {}", error_text(error)));
+            }
         } else {
             parts.push(format!("{name}: {}", error_text(error)));
         }

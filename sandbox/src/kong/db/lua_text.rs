@@ -47,8 +47,8 @@ fn object_entries(fields: &Map<String, Value>) -> Vec<Entry<'_>> {
         .collect()
 }
 
-/// The items of a list, without the nulls that stand for valid positions in a list of errors.
-/// Items after such a gap need their position as a key.
+/// The items of a list, without its nulls. In a list of errors, a null marks a valid item. Items
+/// after such a gap need their position as a key: `[null, "bad"]` is `{[2]="bad"}` in Lua.
 fn list_entries(items: &[Value]) -> Vec<Entry<'_>> {
     let mut entries = Vec::new();
     let mut has_gap = false;

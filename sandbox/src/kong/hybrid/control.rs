@@ -50,7 +50,8 @@ pub fn answer_poll(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>
 
     let data = node.store().read()?;
     let mut config = export(&data);
-    // Kong exports an entity as it reads it, in the shape of the loaded schema.
+    // A plugin's schema may have changed since its entities were stored. `engine.read` converts
+    // them to the schema that is loaded now.
     if let Some(Value::Array(plugins)) = config.get_mut("plugins") {
         let read = node.engine.read("plugins", std::mem::take(plugins));
         *plugins = read.map_err(|error| ApiError::plain(500, &error.to_string()))?;
@@ -83,27 +84,12 @@ fn record_data_plane(
         .entities
         .get(TABLE)
         .and_then(|rows| rows.get(&hello.id));
-    let is_current = stored_row.is_some_and(|row| {
-        row["config_hash"] == hello.config_hash
-            && row["sync_status"] == status
-            && row["last_seen"]
-                .as_u64()
-                .is_some_and(|last| now < last + PING_INTERVAL_SECS)
-    });
-    if is_current {
+    if stored_row.is_some_and(|row| is_row_current(row, hello, status, now)) {
         return Ok(());
     }
 
     if let Some(Incompatibility { reason, .. }) = refusal {
-        log::write(
-            "warn",
-            &format!(
-                "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated \
-                 configuration to data plane: {reason} [id: {}, host: {}, ip: {ip}, version: {}], \
-                 client: {ip}, server: kong_cluster_listener",
-                hello.id, hello.hostname, hello.version
-            ),
-        );
+        log_refusal(hello, ip, reason);
     }
 
     let row = json!({
@@ -126,6 +112,27 @@ fn record_data_plane(
             Ok(())
         })?;
     Ok(())
+}
+
+/// Whether the row has the data plane's present state, and is too recent to need a refresh.
+fn is_row_current(row: &Value, hello: &Hello, status: &str, now: u64) -> bool {
+    let Some(last_seen) = row["last_seen"].as_u64() else {
+        return false;
+    };
+    let is_unchanged = row["config_hash"] == hello.config_hash && row["sync_status"] == status;
+    is_unchanged && now < last_seen + PING_INTERVAL_SECS
+}
+
+fn log_refusal(hello: &Hello, ip: &str, reason: &str) {
+    log::write(
+        "warn",
+        &format!(
+            "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated \
+             configuration to data plane: {reason} [id: {}, host: {}, ip: {ip}, version: {}], \
+             client: {ip}, server: kong_cluster_listener",
+            hello.id, hello.hostname, hello.version
+        ),
+    );
 }
 
 /// `GET /clustering/data-planes`.
@@ -188,34 +195,44 @@ fn find_referenced<'a>(data: &'a Data, kind: &str, reference: &Value) -> Option<
     data.entities.get(kind)?.get(id)
 }
 
-/// Checks that the data plane has each configured plugin, in the same major version and no newer
-/// minor version.
+/// Finds the first configured plugin that the data plane cannot run. Plugins that the control plane
+/// has not loaded are not checked.
 fn find_incompatibility(node: &Node, config: &Value, hello: &Hello) -> Option<Incompatibility> {
     let versions = plugin_versions(node)?;
     config["plugins"].as_array()?.iter().find_map(|row| {
         let name = row["name"].as_str()?;
         let version = versions.get(name)?;
-        let Some(remote_version) = hello.plugins.get(name) else {
-            return Some(Incompatibility {
-                status: "plugin_set_incompatible",
-                reason: format!("configured {name} plugin {version} is missing from data plane"),
-            });
-        };
+        compare_plugin(name, version, hello)
+    })
+}
 
-        // A version that cannot be parsed counts as compatible.
-        let (major, minor) = major_minor(version)?;
-        let (remote_major, remote_minor) = major_minor(remote_version)?;
-        if remote_major == major && remote_minor <= minor {
-            return None;
-        }
-        Some(Incompatibility {
+/// Compares the control plane's `version` of a plugin with the data plane's. `None` if they fit.
+fn compare_plugin(name: &str, version: &str, hello: &Hello) -> Option<Incompatibility> {
+    match hello.plugins.get(name) {
+        None => Some(Incompatibility {
+            status: "plugin_set_incompatible",
+            reason: format!("configured {name} plugin {version} is missing from data plane"),
+        }),
+        Some(remote_version) if is_compatible(version, remote_version) => None,
+        Some(remote_version) => Some(Incompatibility {
             status: "plugin_version_incompatible",
             reason: format!(
                 "configured data plane {name} plugin version {remote_version} is different to \
                  control plane plugin version {version}"
             ),
-        })
-    })
+        }),
+    }
+}
+
+/// A data plane needs the control plane's major version of a plugin, and no newer minor version.
+fn is_compatible(version: &str, remote_version: &str) -> bool {
+    match (major_minor(version), major_minor(remote_version)) {
+        (Some((major, minor)), Some((remote_major, remote_minor))) => {
+            remote_major == major && remote_minor <= minor
+        }
+        // A version that cannot be parsed counts as compatible.
+        _ => true,
+    }
 }
 
 fn major_minor(version: &str) -> Option<(u64, u64)> {

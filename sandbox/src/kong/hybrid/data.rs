@@ -40,14 +40,7 @@ pub fn follow_control_plane(node: &Rc<Node>) {
                 && text != last_rejected
                 && let Err(error) = apply_config(&node, &text)
             {
-                // This imitates Kong's own log line, including its position in the source.
-                log::write(
-                    "error",
-                    &format!(
-                        "*1 [lua] data_plane.lua:264: [clustering] unable to update running \
-                         config: bad config received from control plane {error}, context: ngx.timer"
-                    ),
-                );
+                log_rejection(&error);
                 last_rejected = text;
             }
             sleep(POLL_INTERVAL).await;
@@ -81,10 +74,22 @@ async fn fetch_config(node: &Node, client: &reqwest::Client, url: &str) -> Optio
 
 fn apply_config(node: &Node, text: &str) -> Result<(), String> {
     let parsed = parse_config(node.engine.lua(), text).map_err(|error| error.message())?;
-    // An empty configuration from a control plane also has a hash.
+    // The parser gives a configuration without entities a hash of zeros. The control plane compares
+    // with the hash of the text, and would send that configuration again and again.
     let new = Data {
         hash: encoding::md5(text.as_bytes()),
         ..parsed
     };
     node.replace(new).map_err(|error| error.body.to_string())
+}
+
+/// Imitates Kong's own log line, including its position in the source.
+fn log_rejection(error: &str) {
+    log::write(
+        "error",
+        &format!(
+            "*1 [lua] data_plane.lua:264: [clustering] unable to update running \
+             config: bad config received from control plane {error}, context: ngx.timer"
+        ),
+    );
 }

@@ -2,6 +2,10 @@
 //!
 //! An entity refers to others in two ways: by a field (`service: billing`), or by being nested in
 //! its *parent* (a route in the `routes` of a service).
+//!
+//! Kong validates a file in up to two passes. The first sees each entity as it is written
+//! ([`Entry::unresolved_form`]). If that fails, the second sees it with the ids of its parent and
+//! its references ([`Entry::resolved_form`]).
 
 use serde_json::{Map, Value, json};
 
@@ -45,7 +49,7 @@ pub struct Entry {
     /// The field that refers to the entity around this one, and that entity's id.
     pub parent: Option<(&'static str, String)>,
     pub references: Vec<Reference>,
-    /// Whether Kong silently drops this nested entity, because its shorthand fields have errors.
+    /// Whether Kong silently drops this nested entity, because its schema's Lua code threw.
     pub is_dropped: bool,
     /// The fields without references and nested lists. A reference that is null stays here.
     fields: Map<String, Value>,
@@ -62,10 +66,7 @@ impl Entry {
         parent: Option<(&'static str, String)>,
     ) -> (Self, Vec<(&'static str, Value)>) {
         let mut fields = item.as_object().cloned().unwrap_or_default();
-        let lists = nested_kinds(kind)
-            .iter()
-            .filter_map(|name| fields.remove(*name).map(|list| (*name, list)));
-        let lists = lists.collect();
+        let lists = take_nested_lists(kind, &mut fields);
         // Kong allows these two in every entity, and ignores them.
         fields.remove("_comment");
         fields.remove("_ignore");
@@ -75,17 +76,7 @@ impl Entry {
             fields.insert("id".to_owned(), json!(id));
         }
 
-        let mut references = Vec::new();
-        for field in REFERENCES {
-            if fields.get(field).is_some_and(|raw| !raw.is_null()) {
-                let raw = fields.remove(field).unwrap_or_default();
-                references.push(Reference {
-                    field,
-                    raw,
-                    id: None,
-                });
-            }
-        }
+        let references = take_references(&mut fields);
 
         let entry = Self {
             kind,
@@ -151,4 +142,31 @@ impl Entry {
         }
         self.entity = entity;
     }
+}
+
+/// Moves the lists of nested entities out of `fields`, and returns each with its kind.
+fn take_nested_lists(kind: &str, fields: &mut Map<String, Value>) -> Vec<(&'static str, Value)> {
+    let mut lists = Vec::new();
+    for &nested_kind in nested_kinds(kind) {
+        if let Some(list) = fields.remove(nested_kind) {
+            lists.push((nested_kind, list));
+        }
+    }
+    lists
+}
+
+/// Moves the references out of `fields`. Their ids are resolved once all entities have been read.
+fn take_references(fields: &mut Map<String, Value>) -> Vec<Reference> {
+    let mut references = Vec::new();
+    for field in REFERENCES {
+        if fields.get(field).is_some_and(|raw| !raw.is_null()) {
+            let raw = fields.remove(field).unwrap_or_default();
+            references.push(Reference {
+                field,
+                raw,
+                id: None,
+            });
+        }
+    }
+    references
 }

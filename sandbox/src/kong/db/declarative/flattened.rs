@@ -20,23 +20,19 @@ const ENTITY_ERRORS: &str = "@entity";
 /// `document` is the parsed file, from which each row takes its entity.
 pub fn take(document: &mut Value, errors: &mut Value) -> Value {
     let mut rows = Vec::new();
-    let Value::Object(fields) = errors else {
+    let Value::Object(errors_by_kind) = errors else {
         return json!({});
     };
 
-    let mut kinds: Vec<String> = fields.keys().cloned().collect();
+    let mut kinds: Vec<String> = errors_by_kind.keys().cloned().collect();
     kinds.sort();
     for kind in kinds.iter().rev() {
-        let has_entity_errors = fields[kind].is_array() || fields[kind].is_object();
-        if !document[kind].is_array() || !has_entity_errors {
+        if !document[kind].is_array() {
             continue;
         }
-        let list = fields.remove(kind).unwrap_or_default();
-        // Errors that are keyed by an entity's name instead of its position get lost, as in Kong.
-        if let Value::Array(list) = list {
-            for (at, error) in list.into_iter().enumerate().rev() {
-                move_entity_to_rows(kind, &mut document[kind][at], error, &mut rows);
-            }
+        let item_errors = take_item_errors(errors_by_kind, kind);
+        for (index, error) in item_errors.into_iter().enumerate().rev() {
+            move_entity_to_rows(kind, &mut document[kind][index], error, &mut rows);
         }
     }
 
@@ -45,6 +41,20 @@ pub fn take(document: &mut Value, errors: &mut Value) -> Value {
         json!({})
     } else {
         Value::Array(rows)
+    }
+}
+
+/// Removes the errors of the entities in one top-level list, and returns them by position.
+fn take_item_errors(errors_by_kind: &mut Map<String, Value>, kind: &str) -> Vec<Value> {
+    // A plain message is about the list itself, and stays.
+    let has_entity_errors = matches!(errors_by_kind[kind], Value::Array(_) | Value::Object(_));
+    if !has_entity_errors {
+        return Vec::new();
+    }
+    match errors_by_kind.remove(kind) {
+        Some(Value::Array(errors)) => errors,
+        // Errors that are keyed by an entity's name instead of its position get lost, as in Kong.
+        _ => Vec::new(),
     }
 }
 
@@ -82,12 +92,9 @@ fn move_inline_references_to_rows(
         } else {
             fields.remove(name);
         }
-        move_entity_to_rows(
-            &format!("{name}s"),
-            &mut target,
-            error.remove(name).unwrap_or_default(),
-            rows,
-        );
+        let target_kind = format!("{name}s");
+        let target_error = error.remove(name).unwrap_or_default();
+        move_entity_to_rows(&target_kind, &mut target, target_error, rows);
     }
 }
 
@@ -99,20 +106,20 @@ fn move_nested_entities_to_rows(
     rows: &mut Vec<Value>,
 ) {
     let parent_id = fields.get("id").filter(|id| is_id(id)).cloned();
-    for list in nested_kinds(kind) {
-        let nested_errors = error.remove(*list);
-        let Some(Value::Array(items)) = fields.remove(*list) else {
+    for nested_kind in nested_kinds(kind) {
+        let nested_errors = error.remove(*nested_kind);
+        let Some(Value::Array(items)) = fields.remove(*nested_kind) else {
             continue;
         };
-        let Some(Value::Array(errors)) = nested_errors else {
+        let Some(Value::Array(nested_errors)) = nested_errors else {
             continue;
         };
-        for (mut item, error) in items.into_iter().zip(errors) {
+        for (mut item, item_error) in items.into_iter().zip(nested_errors) {
             // Outside its parent, the item needs a reference to it.
             if let (Value::Object(item), Some(id)) = (&mut item, &parent_id) {
                 item.entry(singular(kind)).or_insert(json!({"id": id}));
             }
-            move_entity_to_rows(list, &mut item, error, rows);
+            move_entity_to_rows(nested_kind, &mut item, item_error, rows);
         }
     }
 }

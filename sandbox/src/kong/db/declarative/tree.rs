@@ -8,6 +8,8 @@
 //! `{"services": [null, {"host": "required field missing"}]}`. Where Kong's own Lua code would
 //! throw instead, a method returns `Err` with Lua's message.
 
+mod conflicts;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
@@ -16,12 +18,13 @@ use uuid::Uuid;
 use super::entry::{Entry, Path, Reference};
 use super::error_tree;
 use super::{CompleteEntityFn, EntityError};
-use crate::kong::db::{KINDS, name_field};
+use crate::kong::db::KINDS;
 
 /// Kong's error about a reference where it allows none.
 const FORBIDDEN_REFERENCE: &str = "value must be null";
-/// What Kong's messages call an entity's id.
-const PRIMARY_KEY: &str = "primary key";
+
+/// The id of each entity, by what a reference can say: `("service", the service's name or id)`.
+type IdIndex = BTreeMap<(&'static str, String), String>;
 
 /// The entities in the order of the file.
 #[derive(Debug)]
@@ -44,8 +47,7 @@ impl Tree {
 
     /// Gives each reference the id of the entity that it names, if the file has that entity.
     fn resolve_references(&mut self) {
-        // Maps `("service", name or id)` to the id of that service.
-        let mut ids_by_key = BTreeMap::new();
+        let mut ids_by_key = IdIndex::new();
         for entry in &self.entries {
             let field = reference_field(entry.kind).unwrap_or_default();
             ids_by_key.insert((field, entry.id().to_owned()), entry.id().to_owned());
@@ -55,15 +57,8 @@ impl Tree {
         }
 
         for entry in &mut self.entries {
-            for Reference { field, raw, id } in &mut entry.references {
-                *id = match raw.as_str() {
-                    Some(name_or_id) => ids_by_key.get(&(*field, name_or_id.to_owned())).cloned(),
-                    // An object such as `{id: …}` must have the id itself. A name does not count.
-                    None => raw["id"].as_str().and_then(|given_id| {
-                        let target_id = ids_by_key.get(&(*field, given_id.to_owned()))?;
-                        (target_id == given_id).then(|| target_id.clone())
-                    }),
-                };
+            for reference in &mut entry.references {
+                reference.id = find_target_id(reference, &ids_by_key).cloned();
             }
         }
     }
@@ -111,15 +106,17 @@ impl Tree {
         }
 
         let mut errors = self.validate_and_store(Entry::resolved_form, apply_schema)?;
-        if has_root_errors || !error_tree::is_empty(&errors) {
-            // Of the first pass, Kong reports only the forbidden references.
+        let is_rejected = has_root_errors || !error_tree::is_empty(&errors);
+        if is_rejected {
+            // A forbidden reference alone does not make Kong reject a file. But if there are other
+            // errors, Kong reports it with them. It discards the rest of the first pass's errors.
             let forbidden = error_tree::keep_only(&first_pass_errors, FORBIDDEN_REFERENCE);
             error_tree::merge(&mut errors, &forbidden);
         }
         Ok(error_tree::into_map(errors))
     }
 
-    /// The entities that Kong has not silently dropped.
+    /// All entities except the nested ones whose schema threw, which Kong silently drops.
     fn kept_entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(|entry| !entry.is_dropped)
     }
@@ -166,56 +163,9 @@ impl Tree {
     /// Returns errors for entities that exist twice, and for references that match nothing.
     pub fn find_conflicts(&self) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
-        self.find_duplicates(&mut errors);
-        self.find_dangling_references(&mut errors)?;
+        conflicts::report_duplicates(&self.entries, &mut errors);
+        conflicts::report_dangling_references(&self.entries, &mut errors)?;
         Ok(error_tree::into_map(errors))
-    }
-
-    /// Reports each entity that has the name or the id of an earlier one.
-    fn find_duplicates(&self, errors: &mut Value) {
-        let mut seen = Vec::new();
-        for entry in &self.entries {
-            let kind = entry.kind;
-            let unique_keys = [entry.name(), Some((PRIMARY_KEY, entry.id()))];
-            for (label, value) in unique_keys.into_iter().flatten() {
-                if seen.contains(&(kind, label, value)) {
-                    let error = format!(
-                        "uniqueness violation: '{kind}' entity with {label} set to '{value}' \
-                         already declared"
-                    );
-                    // Kong reports only the end of the path: for a duplicate name the entity's
-                    // own position, and for a duplicate id that of its parent too.
-                    let kept_steps = if label == PRIMARY_KEY { 2 } else { 1 };
-                    let path = &entry.path[entry.path.len().saturating_sub(kept_steps)..];
-                    error_tree::insert(errors, path, json!(error));
-                    break;
-                }
-                seen.push((kind, label, value));
-            }
-        }
-    }
-
-    /// Reports each reference to an entity that the file does not have.
-    fn find_dangling_references(&self, errors: &mut Value) -> Result<(), String> {
-        for entry in &self.entries {
-            for Reference { field, raw, id } in &entry.references {
-                if id.is_some() {
-                    continue;
-                }
-                // Kong files the error under the entity's name, and throws if there is none.
-                let name = name_field(entry.kind).and_then(|field| entry.entity[field].as_str());
-                let name = name.ok_or("attempt to concatenate local 'k' (a userdata value)")?;
-
-                let raw = raw.as_str().map_or_else(|| raw.to_string(), str::to_owned);
-                let error =
-                    format!("invalid reference '{field}: {raw}' (no such entry in '{field}s')");
-                match &mut errors[entry.kind][name] {
-                    Value::Array(list) => list.push(json!(error)),
-                    other => *other = json!([error]),
-                }
-            }
-        }
-        Ok(())
     }
 
     /// The configuration with the ids that Kong has derived from names.
@@ -247,6 +197,17 @@ impl Tree {
         }
         tables
     }
+}
+
+/// Resolves a reference such as `service: billing` or `service: {id: …}`.
+fn find_target_id<'a>(reference: &Reference, ids_by_key: &'a IdIndex) -> Option<&'a String> {
+    if let Some(name_or_id) = reference.raw.as_str() {
+        return ids_by_key.get(&(reference.field, name_or_id.to_owned()));
+    }
+    let given_id = reference.raw["id"].as_str()?;
+    let target_id = ids_by_key.get(&(reference.field, given_id.to_owned()))?;
+    // The index also has names, but `{id: billing}` must not match the service named `billing`.
+    (target_id == given_id).then_some(target_id)
 }
 
 /// The field by which other entities refer to one of this kind: `service` for `services`.

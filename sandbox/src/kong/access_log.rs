@@ -33,6 +33,7 @@ struct AccessLog {
 
 impl AccessLog {
     /// `arguments` are those of one `access_log`: the file, the format's name, and options.
+    /// Returns `None` for syslog, an undeclared format, or a file that cannot be opened.
     fn open(prefix: &Path, arguments: &[String], declared: &Declarations) -> Option<Self> {
         let name = arguments
             .first()
@@ -85,7 +86,7 @@ impl AccessLog {
 /// Opens the logs of the proxy, in place of the former ones.
 pub fn open(prefix: &Path, conf: &Conf) {
     let declared = Declarations::read(prefix);
-    // The stand-in also serves with a template that has no server for the proxy.
+    // A custom template may have no server block for the proxy. Then Kong's setting names the log.
     let setting = conf.text("proxy_access_log").split_whitespace();
     let from_setting = vec![setting.map(str::to_owned).collect()];
     let directives = declared.proxy_logs.as_ref().unwrap_or(&from_setting);

@@ -89,9 +89,9 @@ impl Output {
 pub enum CommandError {
     /// Printed as `Error: …`, followed by the advice to use `--v`.
     Error(String),
-    /// Already reported, or text that goes to stderr unchanged.
+    /// Text that goes to stderr unchanged.
     Plain(String),
-    /// No failure, but an exit code with a meaning.
+    /// An exit code that reports a state, such as pending migrations. No error is printed.
     Code(u8),
 }
 
@@ -108,6 +108,7 @@ impl From<&str> for CommandError {
 }
 
 type Outcome = Result<(), CommandError>;
+type Command = fn(&Args, &mut Output) -> Outcome;
 
 /// Runs a command line without the program's name.
 pub fn main(words: Vec<String>) -> ExitCode {
@@ -116,27 +117,12 @@ pub fn main(words: Vec<String>) -> ExitCode {
     }
     let mut words = words.into_iter();
     let verb = words.next().unwrap_or_default();
-    let run: fn(&Args, &mut Output) -> Outcome = match verb.as_str() {
-        "check" => commands::check,
-        "config" if version::since(1, 1, 0) => config::run,
-        "drain" if version::since(3, 9, 0) => commands::drain,
-        "health" => commands::health,
-        "hybrid" if version::since(2, 0, 0) => hybrid::run,
-        "migrations" => migrations::run,
-        "prepare" if version::since(0, 11, 0) => commands::prepare,
-        "quit" => lifecycle::quit,
-        "reload" => reload::run,
-        "restart" => lifecycle::restart,
-        "start" => lifecycle::start,
-        "stop" => lifecycle::stop,
-        "version" => commands::version,
-        unknown => {
-            if !unknown.is_empty() {
-                eprintln!("No such command: {unknown}\n");
-            }
-            eprintln!("{}", usage());
-            return ExitCode::FAILURE;
+    let Some(run) = find_command(&verb) else {
+        if !verb.is_empty() {
+            eprintln!("No such command: {verb}\n");
         }
+        eprintln!("{}", usage());
+        return ExitCode::FAILURE;
     };
 
     let mut output = Output::default();
@@ -150,7 +136,7 @@ pub fn main(words: Vec<String>) -> ExitCode {
     verbose::print_versions(&args);
     let outcome = run(&args, &mut output);
     for line in output.lines.iter().chain(&output.trailer) {
-        // `version` prints a result, not a message.
+        // With `--v`, each line gets a time and a level, except for the output of `version`.
         if args.verbose && verb != "version" {
             println!("{} [info] {line}", log::timestamp());
         } else {
@@ -158,6 +144,27 @@ pub fn main(words: Vec<String>) -> ExitCode {
         }
     }
     report(outcome)
+}
+
+/// The command with this name, if the simulated version has it.
+fn find_command(verb: &str) -> Option<Command> {
+    let command: Command = match verb {
+        "check" => commands::check,
+        "config" if version::since(1, 1, 0) => config::run,
+        "drain" if version::since(3, 9, 0) => commands::drain,
+        "health" => commands::health,
+        "hybrid" if version::since(2, 0, 0) => hybrid::run,
+        "migrations" => migrations::run,
+        "prepare" if version::since(0, 11, 0) => commands::prepare,
+        "quit" => lifecycle::quit,
+        "reload" => reload::run,
+        "restart" => lifecycle::restart,
+        "start" => lifecycle::start,
+        "stop" => lifecycle::stop,
+        "version" => commands::version,
+        _ => return None,
+    };
+    Some(command)
 }
 
 /// Prints the error of a command, if it has one, and returns its exit code.

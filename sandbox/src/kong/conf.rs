@@ -12,6 +12,7 @@ pub mod grammar;
 mod json;
 pub mod listen;
 mod roles;
+mod validation;
 pub mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ pub const DEFAULT_FILES: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
 pub fn is_installed() -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
     let program = Path::new(&program);
+    // A bare name such as `kong` means that the program was found through `PATH`.
     let was_found_in_path = program.components().count() == 1;
     program.starts_with("/usr") || was_found_in_path
 }
@@ -65,14 +67,10 @@ const LISTEN_SETTINGS: [&str; 6] = [
     "admin_gui_listen",
 ];
 
-const LOG_LEVELS: [&str; 8] = [
-    "debug", "info", "notice", "warn", "error", "crit", "alert", "emerg",
-];
-
 impl Conf {
     /// Merges the sources. The error is the list of Kong's complaints, one line each.
     pub fn load(sources: &Sources<'_>) -> Result<Self, Vec<String>> {
-        let mut values = defaults();
+        let mut values = default_settings();
         if let Some(text) = sources.text {
             for (key, value) in grammar::parse(text) {
                 set_if_known(&mut values, key, value);
@@ -94,7 +92,7 @@ impl Conf {
 
     /// Reads the YAML file of a Kong before 0.9, which ignores variables and arguments.
     pub fn from_yaml(text: &str) -> Result<Self, Vec<String>> {
-        let mut values = defaults();
+        let mut values = default_settings();
         values.extend(yaml::parse(text).map_err(|error| vec![error])?);
         Self::complete(values)
     }
@@ -110,9 +108,9 @@ impl Conf {
     /// Validates the merged settings and adds the derived ones. Collects all errors, as Kong does.
     fn complete(mut values: Settings) -> Result<Self, Vec<String>> {
         let mut errors = Vec::new();
-        drop_empty_values(&mut values);
-        normalize_values(&mut values, &mut errors);
-        check_choices(&values, &mut errors);
+        validation::drop_empty_values(&mut values);
+        validation::normalize_values(&mut values, &mut errors);
+        validation::check_choices(&values, &mut errors);
         roles::apply(&mut values, &mut errors);
         derive_paths(&mut values);
         let listeners = parse_listeners(&mut values, &mut errors);
@@ -188,7 +186,7 @@ impl Conf {
 
     /// The plugins that Kong loads, with `bundled` expanded and without duplicates.
     pub fn loaded_plugins(&self) -> Vec<String> {
-        let mut seen = BTreeSet::new();
+        let mut unique_names = BTreeSet::new();
         let mut names = Vec::new();
         for item in self.plugin_items() {
             let expanded: Vec<String> = match item.as_str() {
@@ -197,7 +195,7 @@ impl Conf {
                 _ => vec![item],
             };
             for name in expanded {
-                if seen.insert(name.clone()) {
+                if unique_names.insert(name.clone()) {
                     names.push(name);
                 }
             }
@@ -211,47 +209,6 @@ impl Conf {
             .iter()
             .map(|(key, value)| (key.as_str(), value.as_str()))
     }
-}
-
-/// Drops settings without a value. An empty list stays where it overrides a default.
-fn drop_empty_values(values: &mut Settings) {
-    let defaults = defaults();
-    values.retain(|key, value| {
-        !value.is_empty() || (kind(key) == Some(Kind::List) && defaults.contains_key(key))
-    });
-}
-
-/// Checks each value against its type, and rewrites booleans and lists in one spelling.
-fn normalize_values(values: &mut Settings, errors: &mut Vec<String>) {
-    for (key, value) in values {
-        match kind(key) {
-            Some(Kind::Bool) => match value.to_ascii_lowercase().as_str() {
-                "on" | "true" => *value = "true".to_owned(),
-                "off" | "false" => *value = "false".to_owned(),
-                _ => errors.push(format!("{key} is not a boolean: '{value}'")),
-            },
-            Some(Kind::Number) if value.parse::<f64>().is_err() => {
-                errors.push(format!("{key} is not a number: '{value}'"));
-            }
-            Some(Kind::List) => *value = grammar::items(value).join(","),
-            _ => {}
-        }
-    }
-}
-
-/// Checks the settings that allow only a few values.
-fn check_choices(values: &Settings, errors: &mut Vec<String>) {
-    let databases: &[&str] = if version::since(1, 1, 0) {
-        &["postgres", "off"]
-    } else {
-        &["postgres"]
-    };
-    let roles = ["data_plane", "control_plane", "traditional"];
-    let router_flavors = ["traditional", "traditional_compatible", "expressions"];
-    check_choice(values, "log_level", &LOG_LEVELS, errors);
-    check_choice(values, "database", databases, errors);
-    check_choice(values, "role", &roles, errors);
-    check_choice(values, "router_flavor", &router_flavors, errors);
 }
 
 /// Makes the prefix absolute, and adds the paths below it.
@@ -277,10 +234,7 @@ fn parse_listeners(
                 // Kong has no `cluster_ssl_enabled`: that listener always uses TLS.
                 if key != "cluster_listen" {
                     let has_ssl = listeners.iter().any(|listener| listener.ssl);
-                    let ssl_key = key
-                        .replace("_listen", "_ssl_enabled")
-                        .replace("stream_", "stream_proxy_");
-                    values.insert(ssl_key, has_ssl.to_string());
+                    values.insert(ssl_enabled_key(key), has_ssl.to_string());
                 }
                 by_setting.insert(key, listeners);
             }
@@ -288,6 +242,14 @@ fn parse_listeners(
         }
     }
     by_setting
+}
+
+/// The setting that says whether a server uses TLS: `admin_ssl_enabled` for `admin_listen`.
+fn ssl_enabled_key(listen_key: &str) -> String {
+    match listen_key {
+        "stream_listen" => "stream_proxy_ssl_enabled".to_owned(),
+        _ => listen_key.replace("_listen", "_ssl_enabled"),
+    }
 }
 
 /// Fills unset `nginx_main_*` settings from their aliases.
@@ -313,8 +275,8 @@ fn set_if_known(values: &mut Settings, key: String, value: String) {
     }
 }
 
-/// The settings without a configuration file.
-fn defaults() -> Settings {
+/// The defaults of all settings that the simulated version knows.
+fn default_settings() -> Settings {
     let mut values: Settings = defaults::DEFAULTS
         .iter()
         .filter(|(key, ..)| kind(key).is_some())
@@ -337,34 +299,21 @@ fn defaults() -> Settings {
 
 /// The type of a setting. `None` if the simulated version does not know it.
 fn kind(key: &str) -> Option<Kind> {
-    // Settings that not all versions have.
     match key {
-        "custom_plugins" => return (!version::since(1, 0, 0)).then_some(Kind::List),
-        "plugins" if !version::since(0, 14, 0) => return None,
+        "plugins" if !version::since(0, 14, 0) => None,
+        "custom_plugins" if version::since(1, 0, 0) => None,
+        "custom_plugins" => Some(Kind::List),
         _ if defaults::ENTERPRISE_SETTINGS.contains(&key) => {
-            return version::is_enterprise().then_some(Kind::Text);
+            version::is_enterprise().then_some(Kind::Text)
         }
-        _ => {}
+        _ => kind_in_newest_version(key),
     }
-    let default = defaults::DEFAULTS
-        .iter()
-        .find(|(name, _, _)| *name == key)
-        .map(|(_, kind, _)| *kind);
-    default.or_else(|| {
-        defaults::OPTIONAL
-            .iter()
-            .find(|(name, _)| *name == key)
-            .map(|(_, kind)| *kind)
-    })
 }
 
-fn check_choice(values: &Settings, key: &str, allowed: &[&str], errors: &mut Vec<String>) {
-    if let Some(value) = values.get(key)
-        && !allowed.contains(&value.as_str())
-    {
-        errors.push(format!(
-            "{key} has an invalid value: '{value}' ({})",
-            allowed.join(", ")
-        ));
+fn kind_in_newest_version(key: &str) -> Option<Kind> {
+    if let Some((_, kind, _)) = defaults::DEFAULTS.iter().find(|(name, ..)| *name == key) {
+        return Some(*kind);
     }
+    let (_, kind) = defaults::OPTIONAL.iter().find(|(name, _)| *name == key)?;
+    Some(*kind)
 }

@@ -3,6 +3,8 @@
 //! The stand-in's master takes its settings from `.kong_env`, and its Lua search paths and access
 //! logs from the rendered nginx configuration. Most other lines of that only imitate a real Kong.
 
+mod nginx_conf;
+
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::TcpListener;
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use crate::kong::conf::{Conf, grammar, yaml};
 use crate::kong::lua::paths;
-use crate::kong::{access_log, directives, template, version};
+use crate::kong::{directives, template, version};
 
 /// Binding a lower port needs privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
@@ -93,7 +95,7 @@ pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
     };
     create(conf).map_err(failed)?;
     let conf = &conf.with_certificate_files().map_err(failed)?;
-    write_conf(conf, &prefix, custom_conf).map_err(failed)?;
+    nginx_conf::write(conf, &prefix, custom_conf).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
     directives::check(conf)
         .and_then(|()| check_rights(conf))
@@ -146,163 +148,6 @@ fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
         .open(&temporary)?;
     file.write_all(text.as_bytes())?;
     fs::rename(temporary, kong_env(prefix))
-}
-
-/// Renders the directives that `nginx_BLOCK_*` settings inject, one a line.
-fn injected_directives(conf: &Conf, block: &str) -> String {
-    let family = format!("nginx_{block}_");
-    conf.settings()
-        .filter_map(|(key, value)| {
-            let directive = key.strip_prefix(&family)?;
-            Some(format!("{directive} {value};\n"))
-        })
-        .collect()
-}
-
-fn listen_directives(conf: &Conf, setting: &str) -> String {
-    conf.listeners(setting)
-        .iter()
-        .map(|listener| format!("    listen {};\n", listener.text))
-        .collect()
-}
-
-/// Renders `nginx.conf`.
-fn render_main_conf(conf: &Conf) -> String {
-    let events = injected_directives(conf, "events").replace('\n', "\n    ");
-    format!(
-        "\
-pid pids/nginx.pid;
-
-include 'nginx-inject.conf';
-
-lmdb_environment_path {lmdb_path};
-lmdb_map_size {lmdb_size};
-
-events {{
-    # injected nginx_events_* directives
-    {events}}}
-
-http {{
-    include 'nginx-kong.conf';
-}}
-",
-        lmdb_path = conf.text("lmdb_environment_path"),
-        lmdb_size = conf.text("lmdb_map_size"),
-        events = events.trim_end_matches("    "),
-    )
-}
-
-/// The parts of the nginx configuration that declare the proxy's access log.
-struct ProxyLog {
-    /// Kong's own `log_format` directive; empty before Kong 3.5.
-    format: String,
-    /// The arguments of `access_log`.
-    arguments: String,
-}
-
-fn render_proxy_log(conf: &Conf) -> ProxyLog {
-    let mut arguments = conf.text("proxy_access_log").to_owned();
-    if !version::since(3, 5, 0) {
-        return ProxyLog {
-            format: String::new(),
-            arguments,
-        };
-    }
-    let names_format = arguments.contains(char::is_whitespace);
-    if arguments != "off" && !names_format {
-        arguments += " kong_log_format";
-    }
-    let format = format!(
-        "log_format kong_log_format '{} '\n    'kong_request_id: \"$kong_request_id\"';\n",
-        access_log::COMBINED
-    );
-    ProxyLog { format, arguments }
-}
-
-/// Renders `nginx-kong.conf`, the content of the `http` block.
-fn render_http_conf(conf: &Conf) -> String {
-    let ProxyLog {
-        format: log_format,
-        arguments: proxy_log,
-    } = render_proxy_log(conf);
-    let prometheus_dict = if conf.has_plugin("prometheus") {
-        "lua_shared_dict prometheus_metrics 5m;\n"
-    } else {
-        ""
-    };
-    format!(
-        "\
-server_tokens off;
-
-error_log {error_log} {log_level};
-
-lua_package_path       '{lua_path}';
-lua_package_cpath      '{lua_cpath}';
-lua_socket_pool_size   {pool_size};
-lua_shared_dict kong 5m;
-{prometheus_dict}
-# injected nginx_http_* directives
-{http_directives}
-init_by_lua_block {{
-    Kong = require 'kong'
-    Kong.init()
-}}
-
-{log_format}
-server {{
-    server_name kong;
-{proxy_listen}
-    access_log {proxy_log};
-
-    # injected nginx_proxy_* directives
-{proxy_directives}}}
-
-server {{
-    server_name kong_admin;
-{admin_listen}
-    access_log {admin_log};
-}}
-
-server {{
-    server_name kong_status;
-{status_listen}
-    access_log {status_log};
-}}
-",
-        admin_log = conf.text("admin_access_log"),
-        status_log = conf.text("status_access_log"),
-        error_log = conf.text("proxy_error_log"),
-        log_level = conf.text("log_level"),
-        lua_path = paths::rendered_path(conf),
-        lua_cpath = paths::rendered_cpath(conf),
-        pool_size = conf.text("lua_socket_pool_size"),
-        proxy_listen = listen_directives(conf, "proxy_listen"),
-        admin_listen = listen_directives(conf, "admin_listen"),
-        status_listen = listen_directives(conf, "status_listen"),
-        http_directives = injected_directives(conf, "http"),
-        proxy_directives = injected_directives(conf, "proxy"),
-    )
-}
-
-/// Writes nginx's files. `custom_conf` is a rendered template, which replaces `nginx.conf`.
-fn write_conf(conf: &Conf, prefix: &Path, custom_conf: Option<String>) -> io::Result<()> {
-    let main_conf = custom_conf.unwrap_or_else(|| render_main_conf(conf));
-    fs::write(prefix.join("nginx.conf"), main_conf)?;
-    fs::write(prefix.join("nginx-kong.conf"), render_http_conf(conf))?;
-    fs::write(
-        prefix.join("nginx-inject.conf"),
-        injected_directives(conf, "main"),
-    )?;
-    // A real prefix has these files too, but the stand-in needs nothing in them.
-    for name in [
-        "nginx-kong-inject.conf",
-        "nginx-kong-stream-inject.conf",
-        "nginx-kong-stream.conf",
-        "nginx-kong-gui-include.conf",
-    ] {
-        fs::write(prefix.join(name), "")?;
-    }
-    Ok(())
 }
 
 /// The search paths that were rendered into `nginx-kong.conf`.

@@ -1,6 +1,15 @@
 //! Finds `log_format` and the proxy's `access_log` in nginx.conf and the files that it includes.
 //!
-//! This shares no code with the agent's reader, so that tests can find that one's mistakes.
+//! ```text
+//! log_format brief '$request $status';
+//! server {
+//!     server_name kong;    # This name identifies the proxy.
+//!     access_log logs/access.log brief buffer=64k;
+//! }
+//! ```
+//!
+//! kctl's node agent parses the same files. The two parsers share no code, so that a bug in the
+//! agent's parser makes tests fail.
 
 use std::collections::BTreeMap;
 use std::fs;

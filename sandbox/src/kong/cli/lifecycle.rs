@@ -3,7 +3,7 @@
 use std::io::{Read, Seek};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -52,19 +52,23 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
     Ok(())
 }
 
-/// Starts nginx. In daemon mode, this returns once the master runs. `file` is the YAML file that
+/// Starts nginx. In daemon mode, this returns once the master runs. `yaml_file` is the file that
 /// the master of a Kong before 0.9 reads.
-pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), String> {
+pub fn launch(conf: &Conf, prefix: &Path, yaml_file: Option<&Path>) -> Result<(), String> {
     let mut command = nginx::command(prefix);
-    if let Some(file) = file {
+    if let Some(file) = yaml_file {
         command.env("KONG_CONF", file);
     }
     if conf.text("nginx_main_daemon") != "on" {
         // In the foreground the command becomes nginx, so that a supervisor's signals reach the
-        // master.
+        // master. `exec` returns only if it fails.
         return Err(format!("could not start nginx: {}", command.exec()));
     }
+    start_daemon(command)
+}
 
+/// Runs nginx until it has detached. If it fails, the error has the text of its stderr.
+fn start_daemon(mut command: Command) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("could not start nginx: {error}");
     // The daemon keeps its stderr open, so reading a pipe to its end would block.
     let mut errors = tempfile::tempfile().map_err(failed)?;
@@ -86,9 +90,10 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
     Err(format!("{}/kong/cmd/start.lua:99: {text}", lua::KONG_LUA))
 }
 
-/// `kong stop`: sends TERM and does not check the result. Kong's own command takes longer to end
-/// than its master, so a start right after it never meets the old master. This command is faster
-/// and has to wait a moment.
+/// `kong stop`: sends TERM, and reports success whether or not the master exits.
+///
+/// The real command is so slow that the master is gone when it returns. This imitation waits
+/// briefly instead, so that a `kong start` right after it does not find the old master.
 pub fn stop(args: &Args, output: &mut Output) -> Outcome {
     let prefix = loading::prefix(args)?;
     signal_master(&prefix, Signal::TERM)?;

@@ -35,27 +35,36 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
             output.print("Database is already up-to-date")
         }
         Some("bootstrap" | "up") => {
-            let now_pending = store
-                .write(|data| Ok::<_, io::Error>(state.up(data)))
-                .map_err(|e| e.to_string())?;
-            print_processed(&conf, &state.new, &now_pending, output);
+            run_new(&conf, &store, &state, output).map_err(|error| error.to_string())?;
         }
         Some("finish") => {
-            if !state.pending.is_empty() {
-                let finished = store.write(|data| {
-                    state.finish(data);
-                    Ok::<_, io::Error>(())
-                });
-                finished.map_err(|e| e.to_string())?;
-                let none_pending = Names::new();
-                print_processed(&conf, &state.pending, &none_pending, output);
-            }
+            finish_pending(&conf, &store, &state, output).map_err(|error| error.to_string())?;
+            // This line also follows the migrations that were just finished.
             output.print("No pending migrations to finish");
         }
         // The simulated database always has Kong's own tables.
         Some("status") => output.print("{\n  \"needs_bootstrap\": false\n}"),
         _ => return Err("missing or unknown command for kong migrations".into()),
     }
+    Ok(())
+}
+
+fn run_new(conf: &Conf, store: &Store, state: &State, output: &mut Output) -> io::Result<()> {
+    let now_pending = store.write(|data| Ok::<_, io::Error>(state.up(data)))?;
+    print_processed(conf, &state.new, &now_pending, output);
+    Ok(())
+}
+
+fn finish_pending(conf: &Conf, store: &Store, state: &State, output: &mut Output) -> io::Result<()> {
+    if state.pending.is_empty() {
+        return Ok(());
+    }
+    store.write(|data| {
+        state.finish(data);
+        Ok::<_, io::Error>(())
+    })?;
+    let none_pending = Names::new();
+    print_processed(conf, &state.pending, &none_pending, output);
     Ok(())
 }
 

@@ -48,19 +48,30 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
 /// Removes a trailing comment. Kong changed this rule in 0.10.4 and in 3.2.
 fn strip_comment(value: &str) -> String {
     let value = value.trim();
-    let cut = |at: Option<usize>| at.map_or(value, |at| &value[..at]);
-    if !version::since(0, 10, 4) {
-        return cut(value.find('#')).to_owned();
+    if version::since(3, 2, 0) {
+        cut_at_unescaped_hash(value)
+    } else if version::since(0, 10, 4) {
+        cut_one_char_before_hash(value).replace("\\#", "#")
+    } else {
+        // These versions have no way to escape a `#`.
+        value.split('#').next().unwrap_or_default().to_owned()
     }
-    if !version::since(3, 2, 0) {
-        // Kong's pattern includes the character before `#`. So that character is cut too, and a
-        // `#` at the start of a value does not match.
-        let before_hash = value
-            .char_indices()
-            .find(|&(at, c)| c != '\\' && value[at + c.len_utf8()..].starts_with('#'));
-        return cut(before_hash.map(|(at, _)| at)).replace("\\#", "#");
-    }
+}
 
+/// Imitates a pattern of Kong that also matches the character before an unescaped `#`. So `abc#d`
+/// becomes `ab`, and `#abc` stays whole.
+fn cut_one_char_before_hash(value: &str) -> &str {
+    for (at, c) in value.char_indices() {
+        let rest = &value[at + c.len_utf8()..];
+        if c != '\\' && rest.starts_with('#') {
+            return &value[..at];
+        }
+    }
+    value
+}
+
+/// Turns `a\#b#comment` into `a#b`.
+fn cut_at_unescaped_hash(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars().peekable();
     while let Some(c) = chars.next() {

@@ -40,21 +40,10 @@ const BLOCKS: [&str; 16] = [
 impl Conf {
     /// The `configuration` object of `GET /`.
     pub fn to_json(&self) -> Value {
-        let mut object = Map::new();
-        // A list that is not set appears as an empty Lua table. The next loop overwrites those that
-        // are set.
-        for (key, kind) in defaults::OPTIONAL {
-            if *kind == Kind::List {
-                object.insert((*key).to_owned(), json!({}));
-            }
-        }
-        for (key, value) in &self.values {
-            object.insert(key.clone(), typed_value(key, value));
-        }
+        let mut object = self.typed_settings();
         for key in LISTEN_SETTINGS {
             let listeners: Vec<Value> = self.listeners(key).iter().map(Listener::to_json).collect();
-            // `proxy_listen` is shown as `proxy_listeners`.
-            object.insert(format!("{key}ers"), lua_list(listeners));
+            object.insert(key.replace("_listen", "_listeners"), lua_list(listeners));
         }
         for secret in SECRETS {
             if object.contains_key(secret) {
@@ -73,7 +62,27 @@ impl Conf {
         );
         object.insert("enabled_headers".to_owned(), enabled_headers());
         object.entry("lua_package_cpath").or_insert(json!(""));
+        self.add_loaded_plugins(&mut object);
+        object.insert("loaded_vaults".to_owned(), json!({"env": true}));
+        Value::Object(object)
+    }
 
+    fn typed_settings(&self) -> Map<String, Value> {
+        let mut object = Map::new();
+        // A list that is not set appears as an empty Lua table. The next loop overwrites those that
+        // are set.
+        for (key, kind) in defaults::OPTIONAL {
+            if *kind == Kind::List {
+                object.insert((*key).to_owned(), json!({}));
+            }
+        }
+        for (key, value) in &self.values {
+            object.insert(key.clone(), typed_value(key, value));
+        }
+        object
+    }
+
+    fn add_loaded_plugins(&self, object: &mut Map<String, Value>) {
         let loaded: Map<String, Value> = self
             .loaded_plugins()
             .into_iter()
@@ -86,8 +95,6 @@ impl Conf {
             "plugins"
         };
         object.insert(key.to_owned(), Value::Object(loaded));
-        object.insert("loaded_vaults".to_owned(), json!({"env": true}));
-        Value::Object(object)
     }
 
     /// The directives that settings inject into a block.

@@ -4,29 +4,22 @@ use std::path::Path;
 
 use super::Settings;
 
-/// Checks the settings of a hybrid node, and adds those that Kong derives each time it reads them.
+/// Checks the settings of a hybrid node, and makes a data plane trust its control plane.
 pub fn apply(values: &mut Settings, errors: &mut Vec<String>) {
     let role = text(values, "role").to_owned();
-    let mut problems = Vec::new();
     if role != "traditional" {
-        problems.extend(check_cluster_certificate(values));
+        errors.extend(check_cluster_certificate(values));
     }
     match role.as_str() {
-        "control_plane" => check_control_plane(values, &mut problems),
+        "control_plane" => check_control_plane(values, errors),
         "data_plane" => {
-            check_data_plane(values, &mut problems);
+            check_data_plane(values, errors);
             trust_cluster_certificate(values);
         }
         _ if has_labels(values) => {
-            problems.push("cluster_dp_labels can only be used when role = \"data_plane\"".into());
+            errors.push("cluster_dp_labels can only be used when role = \"data_plane\"".into());
         }
         _ => {}
-    }
-
-    // In the messages of the checks, `{}` stands for the role's setting.
-    let role_setting = format!("role = \"{role}\"");
-    for problem in problems {
-        errors.push(problem.replace("{}", &role_setting));
     }
 }
 
@@ -43,29 +36,29 @@ fn check_cluster_certificate(values: &Settings) -> Option<String> {
     None
 }
 
-fn check_control_plane(values: &Settings, problems: &mut Vec<String>) {
+fn check_control_plane(values: &Settings, errors: &mut Vec<String>) {
     if is_off(values, "admin_listen") {
-        problems.push("admin_listen must be specified when {}".into());
+        errors.push("admin_listen must be specified when role = \"control_plane\"".into());
     }
     if is_off(values, "cluster_listen") {
-        problems.push("cluster_listen must be specified when {}".into());
+        errors.push("cluster_listen must be specified when role = \"control_plane\"".into());
     }
     if text(values, "database") == "off" {
-        problems.push("in-memory storage can not be used when {}".into());
+        errors.push("in-memory storage can not be used when role = \"control_plane\"".into());
     }
     if has_labels(values) {
-        problems.push("cluster_dp_labels can not be used when {}".into());
+        errors.push("cluster_dp_labels can not be used when role = \"control_plane\"".into());
     }
 }
 
-fn check_data_plane(values: &Settings, problems: &mut Vec<String>) {
+fn check_data_plane(values: &Settings, errors: &mut Vec<String>) {
     if is_off(values, "proxy_listen") {
-        problems.push("proxy_listen must be specified when {}".into());
+        errors.push("proxy_listen must be specified when role = \"data_plane\"".into());
     }
     if text(values, "database") != "off" {
-        let problem = "only in-memory storage can be used when {}\n\
+        let problem = "only in-memory storage can be used when role = \"data_plane\"\n\
                        Hint: set database = off in your kong.conf";
-        problems.push(problem.into());
+        errors.push(problem.into());
     }
 }
 

@@ -1,4 +1,16 @@
 //! Translates the YAML file of Kong before 0.9 into the settings of kong.conf.
+//!
+//! That file also contains the text of nginx.conf, from which two settings are read:
+//!
+//! ```text
+//! proxy_port: 8000
+//! database: postgres
+//! postgres:
+//!   host: /tmp/kong-db
+//! nginx: |
+//!   worker_processes 2;
+//!   lua_package_path '/opt/plugins/?.lua;;';
+//! ```
 
 use serde_norway::{Mapping, Value};
 

@@ -31,7 +31,7 @@ pub const VERB: &str = "standin-nginx";
 /// Bytes that the command line reserves for the process title.
 const TITLE_SPACE: usize = 128;
 
-/// The title of a master, which is also that of a worker in its first moments.
+/// The process title that `ps` shows for the master.
 fn master_title(prefix: &Path) -> String {
     format!(
         "nginx: master process /usr/local/openresty/nginx/sbin/nginx -p {} -c nginx.conf",
@@ -53,8 +53,8 @@ pub fn command(prefix: &Path) -> Command {
     command
 }
 
-/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends. With `-t`,
-/// only tests the prefix.
+/// Runs `nginx -p PREFIX -c nginx.conf`, the last command in the entrypoint of Kong's Docker image.
+/// With `-t`, only tests the prefix.
 pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let prefix = args.iter().skip_while(|arg| *arg != "-p").nth(1);
@@ -102,37 +102,28 @@ fn node_id(prefix: &Path, conf: &Conf) -> Result<String, String> {
     if let Some(id) = conf.get("node_id") {
         return Ok(id.to_owned());
     }
+    if conf.text("role") == "data_plane" && version::since(3, 1, 0) {
+        return read_or_create_id(&prefix.join("kong.id"));
+    }
+    Ok(uuid::Uuid::new_v4().to_string())
+}
 
-    let file = prefix.join("kong.id");
-    let is_persistent = conf.text("role") == "data_plane" && version::since(3, 1, 0);
-    if is_persistent
-        && let Ok(id) = std::fs::read_to_string(&file)
+fn read_or_create_id(file: &Path) -> Result<String, String> {
+    if let Ok(id) = std::fs::read_to_string(file)
         && uuid::Uuid::parse_str(&id).is_ok()
     {
         return Ok(id);
     }
-
     let id = uuid::Uuid::new_v4().to_string();
-    if is_persistent {
-        std::fs::write(&file, &id).map_err(|error| {
-            format!("failed to persist node_id to {}: {error}\n", file.display())
-        })?;
-    }
+    std::fs::write(file, &id)
+        .map_err(|error| format!("failed to persist node_id to {}: {error}\n", file.display()))?;
     Ok(id)
 }
 
 /// Runs the master until it stops. The error is the text for stderr.
 fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
     let conf = cycle::read_conf(prefix).map_err(|error| format!("nginx: [emerg] {error}\n"))?;
-    let level = conf.text("log_level").to_owned();
-    let log_path = log::path(prefix, conf.text("proxy_error_log"));
-    log::open(&log_path, &level).map_err(|error| {
-        format!(
-            "nginx: [alert] could not open error log file: {}: {error}\n",
-            log_path.display()
-        )
-    })?;
-    access_log::open(prefix, &conf);
+    open_logs(prefix, &conf)?;
 
     let shared = shm::SharedMemory::new()
         .map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
@@ -157,17 +148,27 @@ fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
             }
         }
     }
-    // A daemon writes it too, as in nginx: a signal to the process group of `kong start` can end
-    // the parent first.
-    write_pid_file(
-        prefix,
-        i32::try_from(std::process::id()).unwrap_or_default(),
-    )?;
+    // The master always writes the pid file, even after a fork: a signal to the process group of
+    // `kong start` can kill the parent before it has written the file.
+    let own_pid = i32::try_from(std::process::id()).unwrap_or_default();
+    write_pid_file(prefix, own_pid)?;
 
     log::write("notice", "using the \"epoll\" event method");
     log::write("notice", "openresty/1.25.3.2");
     log::write("notice", "start worker processes");
     master::run(prefix, title, cycle, shared, &node_id);
+    Ok(())
+}
+
+fn open_logs(prefix: &Path, conf: &Conf) -> Result<(), String> {
+    let log_path = log::path(prefix, conf.text("proxy_error_log"));
+    log::open(&log_path, conf.text("log_level")).map_err(|error| {
+        format!(
+            "nginx: [alert] could not open error log file: {}: {error}\n",
+            log_path.display()
+        )
+    })?;
+    access_log::open(prefix, conf);
     Ok(())
 }
 

@@ -9,7 +9,10 @@
 //! - Without one, [`Node::replace`] takes a whole new configuration, and the other workers follow
 //!   in [`Node::load_declarative_if_due`].
 //!
+//! The workers count their builds in shared memory, and [`readiness`] depends on these counts.
 //! Log lines copy those of a real Kong, including its connection numbers (`*1`) and Lua positions.
+
+mod readiness;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,7 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio_util::task::TaskTracker;
 
-use crate::kong::db::{ApiError, Data, EMPTY_HASH, Store};
+use crate::kong::db::{ApiError, Data, Store};
 use crate::kong::log;
 use crate::kong::lua::Engine;
 use crate::kong::router::Router;
@@ -64,12 +67,13 @@ pub struct Node {
     router_data: RefCell<Rc<Data>>,
     /// The data that the plugins iterator was built from. It lags while a rebuild is impossible.
     iterator_data: RefCell<Rc<Data>>,
-    /// The newest version of the datastore that this worker knows.
-    known_version: Cell<u64>,
-    /// How many of the writes through this node's own workers this worker has noticed.
-    seen_local_writes: Cell<u64>,
-    /// Flushes of the shared memory that the worker has noticed.
-    seen_flushes: Cell<u64>,
+    /// The version of the datastore at the last poll or build of the router.
+    polled_version: Cell<u64>,
+    /// The shared count of writes through this node, when this worker last checked it. Such a write
+    /// causes a rebuild without waiting for a poll.
+    last_write_count: Cell<u64>,
+    /// The shared count of flushes at the last poll. Every reload flushes the shared memory.
+    last_flush_count: Cell<u64>,
 }
 
 impl Node {
@@ -87,9 +91,9 @@ impl Node {
             router: RefCell::new(Rc::new(Router::default())),
             router_data: RefCell::new(Rc::clone(&empty)),
             iterator_data: RefCell::new(empty),
-            known_version: Cell::new(0),
-            seen_local_writes: Cell::new(shared.config_version()),
-            seen_flushes: Cell::new(shared.flushes()),
+            polled_version: Cell::new(0),
+            last_write_count: Cell::new(shared.local_writes()),
+            last_flush_count: Cell::new(shared.flushes()),
         }
     }
 
@@ -129,7 +133,7 @@ impl Node {
             return self.fail_init(ITERATOR_ERROR_LINE, error);
         }
 
-        // Readiness depends on the counts of builds. With a database, the master has set them.
+        // With a database, the master has already counted the first builds for the whole node.
         if !self.store().is_database() {
             self.shared.count_router_build();
             self.shared.count_iterator_build();
@@ -163,7 +167,7 @@ impl Node {
     fn build_router(&self, data: &Rc<Data>) {
         *self.router.borrow_mut() = Rc::new(Router::build(data));
         *self.router_data.borrow_mut() = Rc::clone(data);
-        self.known_version.set(data.version);
+        self.polled_version.set(data.version);
     }
 
     fn build_iterator(&self, data: &Rc<Data>) {
@@ -178,40 +182,28 @@ impl Node {
 
     /// Looks for writes of other nodes; they count after the propagation delay.
     pub async fn poll_cluster_events(&self, propagation: Duration) {
-        // Kong keeps its position in the events in shared memory, which every reload flushes. The
-        // stand-in needs no position, and only imitates Kong's log line about the loss.
-        let seen_flushes = self.seen_flushes.replace(self.shared.flushes());
-        if seen_flushes != self.shared.flushes() {
-            let now = SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map(|since| since.as_secs_f64())
-                .unwrap_or_default();
-            log::write(
-                "crit",
-                &format!(
-                    "*2 [lua] init.lua:293: [cluster_events] no 'at' in shm, polling events from: \
-                     {:.3}, context: ngx.timer",
-                    now - EVENT_LOOKBACK_SECS
-                ),
-            );
+        let flush_count = self.shared.flushes();
+        if flush_count != self.last_flush_count.get() {
+            self.last_flush_count.set(flush_count);
+            log_lost_event_position();
         }
 
         if let Ok(data) = self.store().read() {
             if !propagation.is_zero() {
                 tokio::time::sleep(propagation).await;
             }
-            self.known_version.set(data.version);
+            self.polled_version.set(data.version);
         }
     }
 
     /// Rebuilds the router and the iterator if the datastore has changed. While an entity uses a
     /// plugin that is not loaded, the iterator cannot be rebuilt, and the old one stays in service.
     pub fn rebuild_if_due(&self) {
-        let writes = self.shared.config_version();
-        let has_local_writes = self.seen_local_writes.replace(writes) != writes;
-        let is_behind = self.iterator_data.borrow().version < self.known_version.get()
-            || self.router_data.borrow().version < self.known_version.get();
-        if !has_local_writes && !is_behind {
+        let write_count = self.shared.local_writes();
+        let has_new_writes = write_count != self.last_write_count.get();
+        self.last_write_count.set(write_count);
+        let is_due = has_new_writes || self.is_behind_last_poll();
+        if !is_due {
             return;
         }
         let Ok(data) = self.store().read() else {
@@ -221,16 +213,23 @@ impl Node {
         self.refresh_iterator(&data);
     }
 
+    fn is_behind_last_poll(&self) -> bool {
+        let polled_version = self.polled_version.get();
+        self.iterator_data.borrow().version < polled_version
+            || self.router_data.borrow().version < polled_version
+    }
+
     /// Brings the router to the version of `data`. That counts as a build only if routes or
     /// services have changed.
     fn refresh_router(&self, data: &Rc<Data>) {
         let routes_changed =
             entities_differ(&self.router_data.borrow(), data, &["services", "routes"]);
-        if routes_changed || self.router_data.borrow().version != data.version {
-            self.build_router(data);
-        }
         if routes_changed {
+            self.build_router(data);
             self.shared.count_router_build();
+        } else if self.router_data.borrow().version != data.version {
+            // This records the new version, so that the router no longer counts as behind.
+            self.build_router(data);
         }
     }
 
@@ -277,69 +276,36 @@ impl Node {
         self.build_iterator(data);
         self.shared.count_router_build();
         self.shared.count_iterator_build();
-        self.seen_local_writes.set(self.shared.config_version());
+        self.last_write_count.set(self.shared.local_writes());
     }
 
     /// Catches up with a declarative configuration that another worker of the node took in.
     pub fn load_declarative_if_due(&self) {
-        if !self.store().is_database()
-            && self.seen_local_writes.get() != self.shared.config_version()
-            && let Ok(data) = self.store().read()
-        {
+        if self.store().is_database() {
+            return;
+        }
+        let has_new_writes = self.last_write_count.get() != self.shared.local_writes();
+        if has_new_writes && let Ok(data) = self.store().read() {
             self.load_declarative(&data);
         }
     }
+}
 
-    /// Checks readiness as Kong's `/status/ready` does. The error is Kong's reason.
-    pub fn check_ready(&self) -> Result<(), String> {
-        if self.shared.is_draining() {
-            return Err("draining".to_owned());
-        }
-        if self.store().is_database() {
-            self.check_ready_with_database()
-        } else {
-            self.check_ready_without_database()
-        }
-    }
-
-    fn check_ready_with_database(&self) -> Result<(), String> {
-        let (routers, iterators) = self.shared.builds();
-        if !self.store().is_reachable() {
-            return Err("failed to connect to database".to_owned());
-        }
-        if routers == 0 {
-            return Err("router builds not yet complete".to_owned());
-        }
-        if iterators == 0 {
-            return Err("plugins iterator build not yet complete".to_owned());
-        }
-        Ok(())
-    }
-
-    /// Without a database, every worker must have built its router and its iterator.
-    fn check_ready_without_database(&self) -> Result<(), String> {
-        let (routers, iterators) = self.shared.builds();
-        let workers = self.workers as u64;
-        let has_config = self
-            .store()
-            .read()
-            .is_ok_and(|data| data.hash != EMPTY_HASH);
-        if !has_config {
-            return Err("no configuration available (empty configuration present)".to_owned());
-        }
-        if routers < workers {
-            return Err(format!(
-                "router builds not yet complete, router ready in {routers} of {workers} workers"
-            ));
-        }
-        if iterators < workers {
-            return Err(format!(
-                "plugins iterator builds not yet complete, plugins iterator ready in {iterators} \
-                 of {workers} workers"
-            ));
-        }
-        Ok(())
-    }
+/// Kong keeps its position in the cluster events in shared memory, and loses it at every flush. The
+/// stand-in needs no position, and only imitates Kong's log line about the loss.
+fn log_lost_event_position() {
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map(|since| since.as_secs_f64())
+        .unwrap_or_default();
+    log::write(
+        "crit",
+        &format!(
+            "*2 [lua] init.lua:293: [cluster_events] no 'at' in shm, polling events from: \
+             {:.3}, context: ngx.timer",
+            now - EVENT_LOOKBACK_SECS
+        ),
+    );
 }
 
 fn entities_differ(old: &Data, new: &Data, kinds: &[&str]) -> bool {

@@ -51,8 +51,7 @@ impl Server {
         }
     }
 
-    /// Kong 3.1 to 3.4 use a server only after they have checked it, and they check only the
-    /// servers that they start.
+    /// Kong 3.1 to 3.4 can call only the servers that they have started themselves.
     fn is_usable(&self) -> bool {
         let needs_start_command = version::since(3, 1, 0) && !version::since(3, 5, 0);
         self.start.is_some() || !needs_start_command
@@ -80,16 +79,7 @@ pub fn has_start_command(conf: &Conf) -> bool {
 pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
         let Some(query) = &server.query else { continue };
-        // A command that cannot run has no output, which fails as invalid JSON below.
-        let stdout = std::process::Command::new("/bin/sh")
-            .args(["-c", query])
-            .output()
-            .map(|output| output.stdout)
-            .unwrap_or_default();
-        let dump: Value = serde_json::from_slice(&stdout).map_err(|error| {
-            format!("failed loading external plugins: failed decoding plugin info: {error}")
-        })?;
-
+        let dump = run_query(query)?;
         let mut plugins = dump["Plugins"].as_array().into_iter().flatten();
         if let Some(mut description) = plugins
             .find(|description| description["Name"] == plugin)
@@ -107,7 +97,21 @@ pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, Strin
     Ok(None)
 }
 
-/// Passes a request to the server at `socket`. Returns the status with which the plugin ends it.
+/// Runs a query command, which prints JSON such as `{"Plugins": [{"Name": "hello", …}]}`.
+fn run_query(query: &str) -> Result<Value, String> {
+    // A command that cannot run has no output, which fails as invalid JSON below.
+    let stdout = std::process::Command::new("/bin/sh")
+        .args(["-c", query])
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    serde_json::from_slice(&stdout).map_err(|error| {
+        format!("failed loading external plugins: failed decoding plugin info: {error}")
+    })
+}
+
+/// Passes a request to the server at `socket`. Returns the status with which the plugin ends it,
+/// or `None` if the request continues.
 pub fn call(socket: &str, request: &Value) -> io::Result<Option<u16>> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;

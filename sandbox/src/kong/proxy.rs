@@ -27,17 +27,17 @@ pub use request::LuaRequest;
 
 /// Answers a request to the proxy.
 pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
-    let mut logged = LoggedRequest::begin(&incoming);
-    let reply = answer(node, incoming, &mut logged).await;
-    logged.status = match &reply {
+    let mut log_entry = LoggedRequest::begin(&incoming);
+    let reply = answer(node, incoming, &mut log_entry).await;
+    log_entry.status = match &reply {
         Reply::Response(response) => response.status().as_u16(),
         Reply::Abort => 500,
     };
-    access_log::write(&logged);
+    access_log::write(&log_entry);
     reply
 }
 
-async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest) -> Reply {
+async fn answer(node: &Rc<Node>, incoming: Incoming, log_entry: &mut LoggedRequest) -> Reply {
     // Another worker may have received a new declarative configuration.
     node.load_declarative_if_due();
     let route_match = node.router().find(&incoming);
@@ -46,48 +46,55 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, logged: &mut LoggedRequest)
         Err(error) => return internal_error(&error.to_string()),
     };
 
-    logged.id = Some(request.id());
+    log_entry.id = Some(request.id());
     warn_if_unsafe(node, &request);
     if let Err(error) = run_request_phases(node, &request).await {
         return internal_error(&error);
     }
 
-    // Set if the upstream switches protocols, as for a websocket.
-    let mut upgrade = None;
-    let has_plugin_ended_request = request.has_exited();
-    let response = if has_plugin_ended_request {
-        match request.plugin_response() {
+    if request.was_ended_by_plugin() {
+        let response = match request.plugin_response() {
             Some(response) => response,
             // The plugin has thrown instead of answering.
             None => answer_with_error(&request, 500, "An unexpected error occurred"),
-        }
-    } else {
-        match upstream::send(incoming, route_match.as_ref(), &request).await {
-            Ok((response, tunnel)) => {
-                upgrade = tunnel;
-                logged.upstream_status = Some(response.status().as_u16());
-                request.store_response(&response);
-                response
-            }
-            Err(failure) => {
-                // The other failures happen before nginx tries an upstream.
-                if matches!(failure.status, 502 | 504) {
-                    logged.upstream_status = Some(failure.status);
-                }
-                if let Some(message) = failure.log_message {
-                    log::write("error", &format!("*5 {message}{}", request.log_context()));
-                }
-                request.mark_upstream_failure();
-                answer_with_error(&request, failure.status, failure.message)
-            }
-        }
-    };
-
-    let reply = run_response_phases(node, &request, response).await;
-    if let Some(tunnel) = upgrade {
-        tunnel.start(node);
+        };
+        return run_response_phases(node, &request, response).await;
     }
-    reply
+
+    match upstream::send(incoming, route_match.as_ref(), &request).await {
+        Ok((response, tunnel)) => {
+            log_entry.upstream_status = Some(response.status().as_u16());
+            request.store_response(&response);
+            let reply = run_response_phases(node, &request, response).await;
+            // There is a tunnel if the upstream switches protocols, as for a websocket.
+            if let Some(tunnel) = tunnel {
+                tunnel.start(node);
+            }
+            reply
+        }
+        Err(failure) => {
+            let response = report_upstream_failure(&request, &failure, log_entry);
+            run_response_phases(node, &request, response).await
+        }
+    }
+}
+
+/// Logs why no upstream answered, and builds Kong's response for that.
+fn report_upstream_failure(
+    request: &LuaRequest,
+    failure: &upstream::UpstreamError,
+    log_entry: &mut LoggedRequest,
+) -> Response {
+    // The other failures, such as a missing route, happen before nginx connects.
+    let was_upstream_tried = matches!(failure.status, 502 | 504);
+    if was_upstream_tried {
+        log_entry.upstream_status = Some(failure.status);
+    }
+    if let Some(message) = failure.log_message {
+        log::write("error", &format!("*5 {message}{}", request.log_context()));
+    }
+    request.mark_upstream_failure();
+    answer_with_error(request, failure.status, failure.message)
 }
 
 /// Builds Kong's own error response, and stores it where the later phases of plugins see it.
@@ -118,14 +125,7 @@ async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Re
         Ok(None) => {}
         // A plugin threw. nginx then closes the connection without an answer.
         Ok(Some(error)) => {
-            log::write(
-                "error",
-                &format!(
-                    "*5 failed to run header_filter_by_lua*: {error} while reading response header \
-                     from upstream{}",
-                    request.log_context()
-                ),
-            );
+            log_header_filter_error(request, &error);
             return Reply::Abort;
         }
         Err(error) => return internal_error(&error.to_string()),
@@ -152,13 +152,29 @@ async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Re
         response.headers_mut().entry(VIA).or_insert(via);
     }
 
+    run_log_phase(node, request);
+    Reply::Response(response)
+}
+
+fn log_header_filter_error(request: &LuaRequest, error: &str) {
+    log::write(
+        "error",
+        &format!(
+            "*5 failed to run header_filter_by_lua*: {error} while reading response header \
+             from upstream{}",
+            request.log_context()
+        ),
+    );
+}
+
+/// Runs `log`, and counts the response if the plugin `prometheus` has given it labels.
+fn run_log_phase(node: &Node, request: &LuaRequest) {
     if let Err(error) = node.engine.call::<()>("log", request.table()) {
         log::write("error", &format!("[kong] init.lua:462 {error}"));
     }
     if let Some(labels) = request.metric_labels() {
         node.shared.count_response(&labels);
     }
-    Reply::Response(response)
 }
 
 /// Logs an error and answers 500.

@@ -183,6 +183,51 @@ pub fn lua() -> Lua {
     unsafe { Lua::unsafe_new_with(StdLib::ALL, LuaOptions::default()) }
 }
 
+/// The addresses at which the arguments and the environment of this process begin and end.
+struct ArgvLayout {
+    arg_start: usize,
+    arg_end: usize,
+    env_start: usize,
+    env_end: usize,
+}
+
+impl ArgvLayout {
+    /// Reads the process's `stat` file, a line such as `4711 (kong) S 1 …`. The fields have the
+    /// numbers that proc(5) gives them.
+    fn read() -> Option<Self> {
+        const FIRST_FIELD_AFTER_NAME: usize = 3;
+        // qemu-user fakes `/proc/self/stat` without the addresses. So that file is only the
+        // fallback for Linux before 3.17, which has no `thread-self`.
+        let stat = std::fs::read_to_string("/proc/thread-self/stat")
+            .or_else(|_| std::fs::read_to_string("/proc/self/stat"))
+            .ok()?;
+        // The name may contain spaces, so counting starts after it.
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let fields: Vec<&str> = after_name.split_whitespace().collect();
+        let field = |number: usize| {
+            let text = fields.get(number - FIRST_FIELD_AFTER_NAME)?;
+            text.parse::<usize>().ok()
+        };
+        Some(Self {
+            arg_start: field(48)?,
+            arg_end: field(49)?,
+            env_start: field(50)?,
+            env_end: field(51)?,
+        })
+    }
+
+    /// A title may overwrite the arguments, and also the environment if that follows directly.
+    fn title_capacity(&self) -> Option<usize> {
+        let are_ranges_valid = self.arg_start < self.arg_end && self.env_start <= self.env_end;
+        let end = if are_ranges_valid && self.env_start == self.arg_end {
+            self.env_end
+        } else {
+            self.arg_end
+        };
+        end.checked_sub(self.arg_start)
+    }
+}
+
 /// The memory of argv and environ, which the kernel shows as `/proc/PID/cmdline`.
 #[derive(Debug)]
 pub struct Title {
@@ -195,35 +240,17 @@ impl Title {
     /// does, which also leaves `/proc/PID/environ` empty. `std::env::args` must not be used
     /// afterwards.
     pub fn claim() -> Option<Self> {
-        // qemu-user fakes the second file, without the addresses. Linux before 3.17 lacks the
-        // first.
-        let files = ["/proc/thread-self/stat", "/proc/self/stat"];
-        let stat = files
-            .into_iter()
-            .find_map(|file| std::fs::read_to_string(file).ok())?;
-        let (_, after_name) = stat.rsplit_once(')')?;
-        let fields: Vec<&str> = after_name.split_whitespace().collect();
-        // Fields are numbered from 1 in proc(5) and the first one after the name is field 3.
-        let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
-        // The addresses at which the arguments and the environment begin and end.
-        let start = field(48)?;
-        let arg_end = field(49)?;
-        let env_start = field(50)?;
-        let env_end = field(51)?;
-        let is_contiguous = env_start == arg_end && env_end >= env_start && arg_end > start;
-
+        let layout = ArgvLayout::read()?;
         let variables: Vec<_> = std::env::vars_os().collect();
         for (key, value) in variables {
             // SAFETY: called before any thread exists; replacing a variable by its own value copies
             // it to the heap.
             unsafe { std::env::set_var(key, value) };
         }
-        let capacity = if is_contiguous {
-            env_end - start
-        } else {
-            arg_end.checked_sub(start)?
-        };
-        Some(Self { start, capacity })
+        Some(Self {
+            start: layout.arg_start,
+            capacity: layout.title_capacity()?,
+        })
     }
 
     /// Writes the title and then clears the rest of the area, so that it is never blank. Longer

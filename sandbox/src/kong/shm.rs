@@ -16,7 +16,7 @@ use crate::kong::raw;
 const ROUTER_BUILDS: usize = 0;
 const ITERATOR_BUILDS: usize = 1;
 const DRAINING: usize = 2;
-const CONFIG_VERSION: usize = 3;
+const LOCAL_WRITES: usize = 3;
 const REQUESTS: usize = 4;
 const ACTIVE_REQUESTS: usize = 5;
 const FLUSHES: usize = 6;
@@ -110,12 +110,12 @@ impl SharedMemory {
 
     /// Tells all workers that entities were written through this node.
     pub fn notify_config_change(self) {
-        self.add(CONFIG_VERSION, 1);
+        self.add(LOCAL_WRITES, 1);
     }
 
-    /// Changes with every write through this node.
-    pub fn config_version(self) -> u64 {
-        self.get(CONFIG_VERSION)
+    /// How often entities were written through this node.
+    pub fn local_writes(self) -> u64 {
+        self.get(LOCAL_WRITES)
     }
 
     /// Counts an answer by its labels, as the plugin `prometheus` does.

@@ -39,7 +39,7 @@ pub struct Host {
     /// Whether this worker is draining.
     pub exiting: Cell<bool>,
     /// The declarative configuration that init has read.
-    pub declared: RefCell<Option<Data>>,
+    pub parsed_declarative: RefCell<Option<Data>>,
     /// File of `kong config parse`.
     pub parse_file: Option<PathBuf>,
     /// Token for request debugging, set by a successful init.
@@ -60,7 +60,7 @@ impl Host {
             worker_id: Cell::new(None),
             worker_count: Cell::new(1),
             exiting: Cell::new(false),
-            declared: RefCell::new(None),
+            parsed_declarative: RefCell::new(None),
             parse_file,
             debug_token: RefCell::new(None),
             regexes: RefCell::new(HashMap::new()),

@@ -10,7 +10,8 @@ const ARRAY_MT: &str = "kong.standin.array_mt";
 /// Tables nested deeper than this do not become JSON.
 const MAX_DEPTH: usize = 64;
 
-/// A list with a higher position becomes an object, so that a gap cannot fill the memory.
+/// A table with a higher key becomes an object. As a list, `{[1e9] = 1}` would fill the memory with
+/// nulls.
 const MAX_LIST_LENGTH: usize = 32_768;
 
 /// The metatable that marks arrays; made on first use.
@@ -65,18 +66,7 @@ fn convert(value: &LuaValue, array_marker: &Table, depth: usize) -> Result<Value
         LuaValue::Integer(integer) => Value::Number((*integer).into()),
         LuaValue::Number(number) => Value::Number(to_number(*number)),
         LuaValue::String(text) => Value::String(text.to_string_lossy()),
-        LuaValue::Table(table) => {
-            let is_array = table.metatable().is_some_and(|meta| meta == *array_marker);
-            let length = if is_array {
-                Some(table.raw_len())
-            } else {
-                list_length(table)?
-            };
-            match length {
-                Some(length) => convert_list(table, length, array_marker, depth)?,
-                None => convert_object(table, array_marker, depth)?,
-            }
-        }
+        LuaValue::Table(table) => convert_table(table, array_marker, depth)?,
         other => {
             return Err(mlua::Error::runtime(format!(
                 "Cannot serialise {}: type not supported",
@@ -84,6 +74,18 @@ fn convert(value: &LuaValue, array_marker: &Table, depth: usize) -> Result<Value
             )));
         }
     })
+}
+
+/// A table becomes a list if it is marked as an array or has only positions as keys.
+fn convert_table(table: &Table, array_marker: &Table, depth: usize) -> Result<Value> {
+    let is_marked = table.metatable().is_some_and(|meta| meta == *array_marker);
+    if is_marked {
+        return convert_list(table, table.raw_len(), array_marker, depth);
+    }
+    match list_length(table)? {
+        Some(length) => convert_list(table, length, array_marker, depth),
+        None => convert_object(table, array_marker, depth),
+    }
 }
 
 fn convert_list(table: &Table, length: usize, array_marker: &Table, depth: usize) -> Result<Value> {
@@ -114,25 +116,28 @@ fn convert_object(table: &Table, array_marker: &Table, depth: usize) -> Result<V
     Ok(Value::Object(entries))
 }
 
-/// The highest position in a table that has only positions as keys, as in a list with gaps. An
-/// empty table is no list.
+/// The length of a table as a list, including gaps: 3 for `{[1] = "a", [3] = "c"}`. `None` if the
+/// table is empty, or has a key that is not a position.
 fn list_length(table: &Table) -> Result<Option<usize>> {
-    let mut length = None;
+    let mut length = 0;
     for pair in table.pairs::<LuaValue, LuaValue>() {
-        let position = match pair?.0 {
-            LuaValue::Integer(key) => usize::try_from(key).ok(),
-            LuaValue::Number(key) => to_number(key)
-                .as_u64()
-                .and_then(|key| usize::try_from(key).ok()),
-            _ => None,
-        };
-        let Some(position) = position.filter(|position| (1..=MAX_LIST_LENGTH).contains(position))
-        else {
-            return Ok(None);
-        };
-        length = length.max(Some(position));
+        let (key, _) = pair?;
+        match as_position(&key) {
+            Some(position) => length = position.max(length),
+            None => return Ok(None),
+        }
     }
-    Ok(length)
+    Ok((length > 0).then_some(length))
+}
+
+/// The key as a position in a list: a whole number from 1 to [`MAX_LIST_LENGTH`].
+fn as_position(key: &LuaValue) -> Option<usize> {
+    let position = match key {
+        LuaValue::Integer(integer) => usize::try_from(*integer).ok()?,
+        LuaValue::Number(number) => usize::try_from(to_number(*number).as_u64()?).ok()?,
+        _ => return None,
+    };
+    (1..=MAX_LIST_LENGTH).contains(&position).then_some(position)
 }
 
 /// Integral doubles are integers in JSON, as cjson prints them.

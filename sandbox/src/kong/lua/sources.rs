@@ -10,7 +10,8 @@ pub const KONG_LUA: &str = "/usr/local/share/lua/5.1";
 /// One embedded Lua source: (its name, the file that tracebacks show, its text).
 ///
 /// The file is relative to [`KONG_LUA`], unless it is a Lua chunk name already: `@PATH` for a file
-/// elsewhere, or `=LABEL` for a source that imitates no file.
+/// elsewhere, or `=LABEL` for a source that imitates no file. In a label, `NN` and `NNN` stand for
+/// a line number that depends on the configuration, and is set when the source is compiled.
 type Source = (&'static str, &'static str, &'static str);
 
 const SOURCES: &[Source] = &[

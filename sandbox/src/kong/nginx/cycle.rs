@@ -1,6 +1,7 @@
 //! A *cycle*, in nginx's terms: one loaded configuration, with its Lua VM and its open sockets.
 //!
-//! The master builds a cycle at its start and at each reload, and forks its workers from it.
+//! The master builds a cycle at its start and at each reload, and forks its workers from it. The
+//! VM's [`Host`] is the Rust state behind its `ngx` and `kong` modules.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -87,7 +88,8 @@ impl Cycle {
         let search = prefix::read_search_paths(prefix)
             .map_err(|error| CycleError::Conf(error.to_string()))?;
         // Without a database, Kong 3 needs LMDB, which a custom nginx template may not set up.
-        if version::since(3, 0, 0) && !conf.has_database() && !template::has_lmdb(&conf) {
+        let needs_lmdb = version::since(3, 0, 0) && !conf.has_database();
+        if needs_lmdb && !template::has_lmdb(&conf) {
             return Err(CycleError::Lua("no LMDB environment defined".into()));
         }
         let workers = worker_count(&conf);
@@ -109,21 +111,7 @@ impl Cycle {
             init_stream_subsystem(&conf, node_id, &search).map_err(CycleError::Lua)?;
         }
 
-        // The declarative configuration is stored only now, so a failed init keeps the old one.
-        if let Some(data) = host.declared.take() {
-            host.store
-                .write(|stored| replace_entities(stored, data))
-                .map_err(|error| CycleError::Lua(error.to_string()))?;
-        }
-        // With a database, init builds the router and the plugin iterator. Without one, each worker
-        // does so, and counts its own builds.
-        if host.store.is_database() {
-            shared.count_router_build();
-            shared.count_iterator_build();
-        }
-        let token = host.debug_token.take().unwrap_or_default();
-        write_token(&prefix.join(".request_debug_token"), &token)
-            .map_err(|error| CycleError::Conf(error.to_string()))?;
+        commit_init(prefix, &host, shared)?;
         Ok(Self {
             conf,
             engine: Rc::new(engine),
@@ -135,7 +123,25 @@ impl Cycle {
     }
 }
 
-/// Creates the *host*, the Rust state behind a Lua VM's `ngx` and `kong` modules.
+/// Stores the results of Kong's init phase. It runs only after a success, so a failed init keeps
+/// the old declarative configuration.
+fn commit_init(prefix: &Path, host: &Host, shared: SharedMemory) -> Result<(), CycleError> {
+    if let Some(data) = host.parsed_declarative.take() {
+        host.store
+            .write(|stored| replace_entities(stored, data))
+            .map_err(|error| CycleError::Lua(error.to_string()))?;
+    }
+    // `/status/ready` waits for these two counts. With a database, Kong builds its router and its
+    // plugins iterator during init. Without one, each worker builds and counts its own.
+    if host.store.is_database() {
+        shared.count_router_build();
+        shared.count_iterator_build();
+    }
+    let token = host.debug_token.take().unwrap_or_default();
+    write_token(&prefix.join(".request_debug_token"), &token)
+        .map_err(|error| CycleError::Conf(error.to_string()))
+}
+
 fn new_init_host(conf: &Conf, node_id: &str) -> Host {
     let file_to_parse = None;
     Host::new(conf.clone(), node_id.to_owned(), Phase::Init, file_to_parse)

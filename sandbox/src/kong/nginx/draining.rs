@@ -28,6 +28,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct DrainingListener {
     listener: Acceptor,
     tls: Option<Tls>,
+    /// TLS handshakes run as tasks, so that a slow client does not delay the others.
     handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
     draining: watch::Receiver<bool>,
     /// The number of accepted connections that have not sent their first byte.
@@ -43,6 +44,15 @@ impl DrainingListener {
             draining,
             idle_count: watch::Sender::new(0),
         }
+    }
+
+    /// Whether the listener still accepts new connections.
+    fn is_open(&self) -> bool {
+        if *self.draining.borrow() {
+            return false;
+        }
+        // `has_changed` fails once the sender is gone, which means that the worker is ending.
+        self.draining.has_changed().is_ok()
     }
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed
@@ -66,14 +76,14 @@ impl Listener for DrainingListener {
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
-            // `has_changed` fails once the sender is gone, which means that the worker is ending.
-            let is_open = !*self.draining.borrow() && self.draining.has_changed().is_ok();
+            let is_open = self.is_open();
             // All arms are cancel-safe. Handshakes that have begun also finish during a drain.
             tokio::select! {
                 biased;
                 // Wakes the loop, so that it computes `is_open` again.
                 _ = self.draining.changed(), if is_open => {}
                 Some(handshake) = self.handshakes.join_next() => {
+                    // If the handshake or its task has failed, the connection is dropped.
                     if let Ok(Ok(accepted)) = handshake {
                         return accepted;
                     }

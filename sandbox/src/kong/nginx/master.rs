@@ -41,6 +41,7 @@ struct Master<'a> {
     node_id: &'a str,
     /// The number of the current worker set. It grows with each successful reload.
     worker_set: u64,
+    /// The workers of all sets, by pid.
     children: BTreeMap<i32, Child>,
     /// When the older worker sets are to start draining.
     drain_old_workers_at: Option<Instant>,
@@ -116,51 +117,21 @@ impl Master<'_> {
     }
 
     fn handle_signal(&mut self, signal: raw::Signal) {
-        let sender = signal.sender;
+        log_signal(signal);
         match signal.number {
-            SIGHUP => {
-                log::write(
-                    "notice",
-                    &format!("signal 1 (SIGHUP) received from {sender}, reconfiguring"),
-                );
-                if self.is_serving() {
-                    self.reconfigure();
-                }
-            }
+            SIGHUP if self.is_serving() => self.reconfigure(),
             SIGINT | SIGTERM => {
-                let name = if signal.number == SIGINT {
-                    "SIGINT"
-                } else {
-                    "SIGTERM"
-                };
-                log::write(
-                    "notice",
-                    &format!(
-                        "signal {} ({name}) received from {sender}, exiting",
-                        signal.number
-                    ),
-                );
                 self.state = State::Terminating {
                     kill_at: Instant::now() + KILL_AFTER,
                 };
                 self.signal_all_workers(Signal::TERM);
             }
             SIGQUIT => {
-                log::write(
-                    "notice",
-                    &format!("signal 3 (SIGQUIT) received from {sender}, shutting down"),
-                );
                 self.state = State::AwaitingExits;
                 self.cycle.listeners.clear();
                 self.signal_all_workers(Signal::QUIT);
             }
-            SIGCHLD => {
-                log::write(
-                    "notice",
-                    &format!("signal 17 (SIGCHLD) received from {sender}"),
-                );
-                self.reap_and_respawn();
-            }
+            SIGCHLD => self.reap_and_respawn(),
             _ => {}
         }
     }
@@ -183,30 +154,10 @@ impl Master<'_> {
     /// Builds a new cycle. If that fails, the old one stays in service.
     fn reconfigure(&mut self) {
         log::write("notice", "reconfiguring");
-        let conf = match cycle::read_conf(self.prefix) {
-            Ok(conf) => conf,
-            Err(error) => return log::write("emerg", &error),
-        };
-        let log_path = log::path(self.prefix, conf.text("proxy_error_log"));
-        if let Err(error) = log::open(&log_path, conf.text("log_level")) {
-            return log::write(
-                "emerg",
-                &format!("open() \"{}\" failed ({error})", log_path.display()),
-            );
-        }
-        access_log::open(self.prefix, &conf);
-
-        let new_cycle = Cycle::init(
-            self.prefix,
-            conf,
-            self.shared,
-            self.node_id,
-            Trigger::Reload,
-        );
-        let mut cycle = match new_cycle {
-            Ok(cycle) => cycle,
-            // Before 0.9, this error ended the master and orphaned its workers. Here they are
-            // stopped too.
+        match self.build_cycle() {
+            Ok(cycle) => self.switch_to(cycle),
+            // Before Kong 0.9, this error ends the master. The real one orphans its workers, but
+            // the simulation stops them.
             Err(CycleError::Lua(error)) if version::is_before_0_9() => {
                 log::write(
                     "error",
@@ -216,11 +167,25 @@ impl Master<'_> {
                 std::process::exit(1);
             }
             Err(CycleError::Lua(error)) => {
-                return log::write("error", &format!("init_by_lua error: {error}"));
+                log::write("error", &format!("init_by_lua error: {error}"));
             }
-            Err(CycleError::Conf(error)) => return log::write("emerg", &error),
-        };
+            Err(CycleError::Conf(error)) => log::write("emerg", &error),
+        }
+    }
 
+    /// Reads the configuration again, reopens the logs, and runs Kong's init phase.
+    fn build_cycle(&self) -> Result<Cycle, CycleError> {
+        let conf = cycle::read_conf(self.prefix).map_err(CycleError::Conf)?;
+        let log_path = log::path(self.prefix, conf.text("proxy_error_log"));
+        log::open(&log_path, conf.text("log_level")).map_err(|error| {
+            CycleError::Conf(format!("open() \"{}\" failed ({error})", log_path.display()))
+        })?;
+        access_log::open(self.prefix, &conf);
+        Cycle::init(self.prefix, conf, self.shared, self.node_id, Trigger::Reload)
+    }
+
+    /// Binds the listeners of a new cycle. If that succeeds, starts a new worker set from it.
+    fn switch_to(&mut self, mut cycle: Cycle) {
         let log_bind_error = |line: &str| {
             log::write("emerg", line);
             log::write("notice", "try again to bind() after 500ms");
@@ -310,4 +275,21 @@ impl Master<'_> {
             }
         }
     }
+}
+
+/// Writes nginx's log line about a signal that the master handles.
+fn log_signal(signal: raw::Signal) {
+    let raw::Signal { number, sender } = signal;
+    let (name, action) = match number {
+        SIGHUP => ("SIGHUP", ", reconfiguring"),
+        SIGINT => ("SIGINT", ", exiting"),
+        SIGTERM => ("SIGTERM", ", exiting"),
+        SIGQUIT => ("SIGQUIT", ", shutting down"),
+        SIGCHLD => ("SIGCHLD", ""),
+        _ => return,
+    };
+    log::write(
+        "notice",
+        &format!("signal {number} ({name}) received from {sender}{action}"),
+    );
 }

@@ -3,12 +3,15 @@
 
 use std::error::Error;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use kctl_net::connection::Io;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
@@ -46,16 +49,8 @@ impl Tls {
 
         let verifies_clients = directive("ssl_verify_client") == "on";
         let client_verifier = if verifies_clients {
-            let mut roots = RootCertStore::empty();
-            for root in CertificateDer::pem_file_iter(
-                conf.prefix().join(directive("ssl_client_certificate")),
-            )? {
-                roots.add(root?)?;
-            }
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-            // A client without a certificate is rejected later, with an HTTP error.
-            verifier.allow_unauthenticated().build()?
+            let ca_file = conf.prefix().join(directive("ssl_client_certificate"));
+            load_client_verifier(&ca_file, provider.clone())?
         } else {
             WebPkiClientVerifier::no_client_auth()
         };
@@ -93,4 +88,18 @@ impl Tls {
         };
         Ok((Box::new(stream), transport))
     }
+}
+
+/// Verifies the certificates of clients against the authorities in `ca_file`.
+fn load_client_verifier(
+    ca_file: &Path,
+    provider: Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, Box<dyn Error>> {
+    let mut roots = RootCertStore::empty();
+    for root in CertificateDer::pem_file_iter(ca_file)? {
+        roots.add(root?)?;
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
+    // A client without a certificate is rejected later, with an HTTP error.
+    Ok(verifier.allow_unauthenticated().build()?)
 }

@@ -72,20 +72,8 @@ impl Worker<'_> {
         }
     }
 
-    async fn serve(&self) -> std::io::Result<()> {
-        let mut quit = signal(SignalKind::quit())?;
-        let mut term = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        // A worker ignores these signals; by default they would kill it.
-        let _ignored = [
-            signal(SignalKind::hangup())?,
-            signal(SignalKind::user_defined1())?,
-            signal(SignalKind::alarm())?,
-            signal(SignalKind::child())?,
-            signal(SignalKind::window_change())?,
-        ];
-        raw::unblock_signals();
-
+    /// Creates the worker's state, runs `init_worker`, and starts the background tasks.
+    fn start_node(&self) -> Rc<Node> {
         let node = Rc::new(Node::new(
             Rc::clone(&self.cycle.engine),
             self.shared,
@@ -101,13 +89,33 @@ impl Worker<'_> {
         if self.number == 0 && self.cycle.conf.text("role") == "data_plane" {
             hybrid::follow_control_plane(&node);
         }
+        node
+    }
 
+    async fn serve(&self) -> std::io::Result<()> {
+        let mut quit = signal(SignalKind::quit())?;
+        let mut term = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        // A worker ignores these signals; by default they would kill it.
+        let _ignored = [
+            signal(SignalKind::hangup())?,
+            signal(SignalKind::user_defined1())?,
+            signal(SignalKind::alarm())?,
+            signal(SignalKind::child())?,
+            signal(SignalKind::window_change())?,
+        ];
+        // The fork has inherited the master's blocked signals.
+        raw::unblock_signals();
+
+        let node = self.start_node();
         let (drain, draining) = watch::channel(false);
         let servers = super::serve::start(&node, &self.cycle.listeners, &draining)?;
         tokio::pin!(servers);
+        // Without listeners, `servers` ends at once, but the worker must keep running.
+        let has_listeners = !self.cycle.listeners.is_empty();
         tokio::select! {
-            // Ends early only when a socket breaks; the master will fork another.
-            () = &mut servers, if !self.cycle.listeners.is_empty() => return Ok(()),
+            // Ends early only when a socket breaks; the master will fork another worker.
+            () = &mut servers, if has_listeners => return Ok(()),
             _ = term.recv() => return Ok(()),
             _ = interrupt.recv() => return Ok(()),
             _ = quit.recv() => {}
@@ -116,7 +124,7 @@ impl Worker<'_> {
         self.set_title("nginx: worker process is shutting down");
         log::write("notice", "gracefully shutting down");
         node.engine.host().exiting.set(true);
-        // The receivers live in `servers`; without any there is nothing to drain.
+        // Sending fails only if no listener is left to drain.
         let _ = drain.send(true);
         let limit = self.cycle.shutdown_timeout.unwrap_or(Duration::MAX);
         let drained = async {

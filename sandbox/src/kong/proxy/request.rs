@@ -37,6 +37,18 @@ pub struct Overrides {
     pub values: std::collections::BTreeMap<&'static str, String>,
 }
 
+impl Overrides {
+    /// The value that a plugin has set for `name`, or else the original one.
+    pub fn value_or(&self, name: &str, original: String) -> String {
+        self.values.get(name).cloned().unwrap_or(original)
+    }
+
+    /// A plugin can direct the request to a Unix socket by setting the address to `unix:PATH`.
+    pub fn unix_socket(&self) -> Option<&str> {
+        self.values.get("ip")?.strip_prefix("unix:")
+    }
+}
+
 impl LuaRequest {
     /// Makes the table for a request; `route_match` is the route, for requests to the proxy.
     pub fn new(
@@ -47,10 +59,6 @@ impl LuaRequest {
         let lua = node.engine.lua().clone();
         let fields = lua.create_table()?;
         let host = request.host();
-        let start_time = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map(|since| since.as_secs_f64())
-            .unwrap_or_default();
         fields.set("method", request.parts.method.as_str())?;
         fields.set("scheme", request.scheme)?;
         fields.set("authority", host)?;
@@ -61,21 +69,9 @@ impl LuaRequest {
         fields.set("client_ip", request.peer.ip().to_string())?;
         fields.set("client_port", request.peer.port())?;
         fields.set("request_id", uuid::Uuid::new_v4().simple().to_string())?;
-        fields.set("start_time", (start_time * 1000.0).round() / 1000.0)?;
+        fields.set("start_time", nginx_time())?;
         fields.set("body", lua.create_string(&request.body)?)?;
-
-        let headers = lua.create_table()?;
-        for name in request.parts.headers.keys() {
-            let values: Vec<LuaString> = request
-                .parts
-                .headers
-                .get_all(name)
-                .iter()
-                .map(|value| lua.create_string(value.as_bytes()))
-                .collect::<mlua::Result<_>>()?;
-            headers.set(name.as_str(), values)?;
-        }
-        fields.set("headers", headers)?;
+        fields.set("headers", headers_to_lua(&lua, &request.parts.headers)?)?;
 
         if let Some(route_match) = route_match {
             fields.set("matched_route", json::to_lua(&lua, &route_match.route)?)?;
@@ -83,6 +79,7 @@ impl LuaRequest {
                 fields.set("matched_service", json::to_lua(&lua, &route_match.service)?)?;
             }
         }
+        // The Lua side adds the fields that plugins write, such as `upstream`.
         let table = node.engine.call("new_request", fields)?;
         Ok(Self { lua, table })
     }
@@ -102,13 +99,13 @@ impl LuaRequest {
         self.table.get(field).unwrap_or_default()
     }
 
-    /// Whether the request has come as far as its route.
+    /// Whether the Lua side has set the request's route, which it does after the `rewrite` phase.
     pub fn has_route(&self) -> bool {
         self.table.contains_key("route").unwrap_or_default()
     }
 
-    /// Whether a plugin has answered already.
-    pub fn has_exited(&self) -> bool {
+    /// Whether a plugin has answered the request, or has thrown.
+    pub fn was_ended_by_plugin(&self) -> bool {
         self.table.get("exited").unwrap_or_default()
     }
 
@@ -142,6 +139,8 @@ impl LuaRequest {
         StatusCode::from_u16(status).ok()
     }
 
+    /// Copies the table's response headers into `headers`. In Lua, they look like
+    /// `{ vary = { name = "Vary", values = { "Origin" } } }`. Invalid ones are skipped.
     fn apply_headers(&self, headers: &mut HeaderMap) {
         let Ok(entries) = self.table.get::<Table>("resp_headers") else {
             return;
@@ -238,17 +237,7 @@ impl LuaRequest {
             return overrides;
         };
         if let Ok(headers) = upstream.get::<Table>("headers") {
-            for pair in headers.pairs::<String, Vec<String>>() {
-                let Ok((name, values)) = pair else { continue };
-                let Ok(name) = HeaderName::try_from(name) else {
-                    continue;
-                };
-                for value in values {
-                    if let Ok(value) = HeaderValue::from_str(&value) {
-                        overrides.headers.append(&name, value);
-                    }
-                }
-            }
+            overrides.headers = text_headers_from_lua(&headers);
         }
         if let Ok(cleared) = upstream.get::<Table>("cleared") {
             overrides.cleared = cleared
@@ -286,4 +275,41 @@ impl LuaRequest {
         }
         out
     }
+}
+
+/// Seconds since 1970, with nginx's resolution of a millisecond.
+fn nginx_time() -> f64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    (since_epoch.as_secs_f64() * 1000.0).round() / 1000.0
+}
+
+/// Builds a table with the list of values of each header: `{ accept = { "text/html" } }`.
+fn headers_to_lua(lua: &Lua, headers: &HeaderMap) -> mlua::Result<Table> {
+    let table = lua.create_table()?;
+    for name in headers.keys() {
+        let values: Vec<LuaString> = headers
+            .get_all(name)
+            .iter()
+            .map(|value| lua.create_string(value.as_bytes()))
+            .collect::<mlua::Result<_>>()?;
+        table.set(name.as_str(), values)?;
+    }
+    Ok(table)
+}
+
+/// Reads a table in the form of [`headers_to_lua`]. Skips headers that are invalid or not UTF-8.
+fn text_headers_from_lua(table: &Table) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for pair in table.pairs::<String, Vec<String>>() {
+        let Ok((name, values)) = pair else { continue };
+        let Ok(name) = HeaderName::try_from(name) else {
+            continue;
+        };
+        for value in values {
+            if let Ok(value) = HeaderValue::from_str(&value) {
+                headers.append(&name, value);
+            }
+        }
+    }
+    headers
 }

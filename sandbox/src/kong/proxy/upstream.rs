@@ -2,25 +2,22 @@
 //!
 //! This is part of the *stand-in*, kctl's imitation of Kong.
 
+mod delay;
+mod request_headers;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::response::Response;
-use futures_util::StreamExt;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::{Method, StatusCode};
 
 use super::LuaRequest;
 use crate::kong::exchange::Incoming;
 use crate::kong::node::Node;
 use crate::kong::router::RouteMatch;
-
-/// The stand-in itself answers for a service with this host, so that a test of slow requests needs
-/// no upstream. `?delay=N` answers after N seconds, and `?delay=forever` streams without end.
-const DELAY_HOST: &str = "standin-delay";
-const MAX_DELAY_SECS: f64 = 3600.0;
 
 /// Kong's default for each timeout of a service.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
@@ -100,7 +97,7 @@ impl Tunnel {
 }
 
 thread_local! {
-    /// A worker's clients, by the Unix socket that they connect to. A worker has one thread.
+    /// A worker's clients, by the Unix socket that they connect to. The key `None` is for TCP.
     static CLIENTS: RefCell<BTreeMap<Option<String>, reqwest::Client>> = RefCell::default();
 }
 
@@ -134,56 +131,55 @@ pub async fn send(
 
     // Plugins may have replaced any part of the request.
     let overrides = request.overrides();
-    let override_or =
-        |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
-    let host = override_or(
+    let host = overrides.value_or(
         "host",
         service["host"].as_str().unwrap_or_default().to_owned(),
     );
-    let port = override_or("port", service["port"].as_u64().unwrap_or(80).to_string());
-    let query = override_or("query", request.text("query"));
-    // A plugin can direct the request to a Unix socket by setting the address to `unix:PATH`.
-    let unix_socket = overrides
-        .values
-        .get("ip")
-        .and_then(|ip| ip.strip_prefix("unix:"));
-    if host == DELAY_HOST && unix_socket.is_none() {
-        return Ok((respond_after_delay(&query).await, None));
+    let port = overrides.value_or("port", service["port"].as_u64().unwrap_or(80).to_string());
+    let query = overrides.value_or("query", request.text("query"));
+    let unix_socket = overrides.unix_socket();
+    // Tests of slow requests use a special host, for which the stand-in answers itself.
+    if host == delay::HOST && unix_socket.is_none() {
+        return Ok((delay::respond(&query).await, None));
     }
 
-    let path = override_or("path", upstream_path(&incoming, route_match));
+    let path = overrides.value_or("path", upstream_path(&incoming, route_match));
     let mut url = format!("http://{host}:{port}{path}");
     if !query.is_empty() {
         url.push('?');
         url.push_str(&query);
     }
-    let method = override_or("method", incoming.parts.method.to_string());
+    let method = overrides.value_or("method", incoming.parts.method.to_string());
     let method = Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET);
     let body = overrides
         .values
         .get("body")
         .map_or(incoming.body.clone(), |body| Bytes::from(body.clone()));
-    let headers = upstream_headers(&incoming, route_match, request, &overrides, &host, &port);
+    let headers = request_headers::build(&incoming, route_match, request, &overrides, &host, &port);
 
+    let client = client(unix_socket).map_err(|_| INVALID_RESPONSE)?;
+    let outgoing = client.request(method, &url).headers(headers).body(body);
+    let answer = send_with_timeout(outgoing, service).await?;
+    relay_response(answer, incoming, request).await
+}
+
+/// Waits for the head of the response. One limit covers both connecting and reading.
+async fn send_with_timeout(
+    outgoing: reqwest::RequestBuilder,
+    service: &serde_json::Value,
+) -> Result<reqwest::Response, UpstreamError> {
     let timeout =
         service_timeout(service, "connect_timeout").max(service_timeout(service, "read_timeout"));
-    let sending = client(unix_socket)
-        .map_err(|_| INVALID_RESPONSE)?
-        .request(method, &url)
-        .headers(headers)
-        .body(body)
-        .send();
-    let answer = tokio::time::timeout(timeout, sending)
+    let answer = tokio::time::timeout(timeout, outgoing.send())
         .await
         .map_err(|_| TIMED_OUT)?;
-    let answer = answer.map_err(|error| {
+    answer.map_err(|error| {
         if is_dns_failure(&error) {
             UNRESOLVED
         } else {
             INVALID_RESPONSE
         }
-    })?;
-    relay_response(answer, incoming, request).await
+    })
 }
 
 /// Turns the upstream's answer into the client's response. A protocol upgrade also yields a tunnel.
@@ -245,10 +241,11 @@ fn is_dns_failure(error: &reqwest::Error) -> bool {
     false
 }
 
-/// The service's path, then what the route did not strip.
+/// Joins the service's path and the request's. With `strip_path`, a route `/api` and a service
+/// path `/v1`, the request `/api/users` goes to `/v1/users`.
 fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     let path = incoming.parts.uri.path();
-    // `strip_path` is true if the route leaves it out.
+    // `strip_path` defaults to true.
     let strip = route_match.route["strip_path"] != false;
     let rest = if strip {
         path.strip_prefix(route_match.path_prefix.as_str())
@@ -267,119 +264,4 @@ fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     } else {
         format!("/{joined}")
     }
-}
-
-/// The client's headers as the upstream gets them: without those of the connection, and with
-/// Kong's.
-fn upstream_headers(
-    incoming: &Incoming,
-    route_match: &RouteMatch,
-    request: &LuaRequest,
-    overrides: &super::request::Overrides,
-    host: &str,
-    port: &str,
-) -> HeaderMap {
-    let mut headers = request.request_headers();
-    for name in HOP_BY_HOP {
-        headers.remove(name);
-    }
-    let client_host = headers.remove(header::HOST);
-    headers.remove(header::CONTENT_LENGTH);
-
-    add_forwarding_headers(&mut headers, incoming, client_host.as_ref(), request);
-
-    // `Host` names the service, unless the route preserves the client's value.
-    let service_host = if port == "80" {
-        host.to_owned()
-    } else {
-        format!("{host}:{port}")
-    };
-    if route_match.route["preserve_host"] == true
-        && let Some(client_host) = client_host
-    {
-        headers.insert(header::HOST, client_host);
-    } else if let Ok(service_host) = HeaderValue::from_str(&service_host) {
-        headers.insert(header::HOST, service_host);
-    }
-    if let Some(upgrade) = incoming.parts.headers.get(header::UPGRADE) {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, upgrade.clone());
-    } else {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("keep-alive"));
-    }
-
-    // The plugins' changes come last, so that they win.
-    for name in &overrides.cleared {
-        headers.remove(name.as_str());
-    }
-    for name in overrides.headers.keys() {
-        headers.remove(name);
-        for value in overrides.headers.get_all(name) {
-            headers.append(name, value.clone());
-        }
-    }
-    headers
-}
-
-/// Adds the headers with which Kong tells the upstream about the original request.
-fn add_forwarding_headers(
-    headers: &mut HeaderMap,
-    incoming: &Incoming,
-    client_host: Option<&HeaderValue>,
-    request: &LuaRequest,
-) {
-    let client_host = client_host
-        .and_then(|host| host.to_str().ok())
-        .unwrap_or_default();
-    let forwarded = [
-        ("x-forwarded-for", request.text("client_ip")),
-        ("x-real-ip", request.text("client_ip")),
-        ("x-forwarded-proto", request.text("scheme")),
-        ("x-forwarded-host", client_host.to_owned()),
-        ("x-forwarded-port", request.text("port")),
-        ("x-forwarded-path", incoming.parts.uri.path().to_owned()),
-        ("x-kong-request-id", request.id()),
-    ];
-    for (name, value) in forwarded {
-        if let Ok(value) = HeaderValue::from_str(&value) {
-            headers.insert(HeaderName::from_static(name), value);
-        }
-    }
-}
-
-/// A body that sends one dot at once, and another every second.
-fn endless_body() -> Body {
-    fn dot() -> Result<Bytes, std::convert::Infallible> {
-        Ok(Bytes::from_static(b"."))
-    }
-    let first = futures_util::stream::once(async { dot() });
-    let later = futures_util::stream::repeat(()).then(|()| async {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        dot()
-    });
-    Body::from_stream(first.chain(later))
-}
-
-/// Answers a request to [`DELAY_HOST`].
-async fn respond_after_delay(query: &str) -> Response {
-    let delay = query
-        .split('&')
-        .find_map(|pair| pair.strip_prefix("delay="))
-        .unwrap_or("0");
-    let body = if delay == "forever" {
-        endless_body()
-    } else {
-        let seconds = delay
-            .parse::<f64>()
-            .unwrap_or_default()
-            .clamp(0.0, MAX_DELAY_SECS);
-        tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
-        Body::from("slow done")
-    };
-    let mut response = Response::new(body);
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=UTF-8"),
-    );
-    response
 }

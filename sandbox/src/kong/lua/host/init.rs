@@ -110,7 +110,7 @@ fn parse_file(lua: &Lua, host: &Host) -> ParseStatus {
 fn load_declarative(lua: &Lua, host: &Host) -> ParseStatus {
     match read_declarative(lua, host) {
         Ok(data) => {
-            *host.declared.borrow_mut() = data;
+            *host.parsed_declarative.borrow_mut() = data;
             PARSE_OK
         }
         Err(error) => parse_failure(*error),
@@ -138,6 +138,7 @@ fn read_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>,
         return Ok(None);
     };
     parse_config(lua, &text).map(Some).map_err(|mut error| {
+        // Kong names the source before a validation error, but not when its own code crashes.
         if !error.is_thrown {
             error.text = format!("{name}:\n{}", error.text);
         }

@@ -115,22 +115,35 @@ pub fn request_log_context(request: &Table) -> String {
     )
 }
 
-/// Whether a worker could open a file. A master that runs as root starts its workers as `nobody`.
-/// The stand-in's workers keep root's rights and check the mode bits instead. They ignore the mode
-/// of directories directly below the temporary directory, because those of tests are private.
+/// Whether a worker of a real Kong could open a file.
+///
+/// A master that runs as root starts its workers as `nobody`. The stand-in's workers keep root's
+/// rights, so in that case this checks the permissions for other users instead of opening the file.
 fn is_readable_by_workers(path: &Path) -> bool {
     const OTHERS_READ: u32 = 0o004;
-    const OTHERS_SEARCH: u32 = 0o001;
     if !rustix::process::geteuid().is_root() {
         return std::fs::File::open(path).is_ok();
     }
-    let has_mode = |path: &Path, bit: u32| {
-        std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & bit != 0)
-    };
     let temp_dir = std::env::temp_dir();
-    let is_exempt = |dir: &Path| dir.as_os_str().is_empty() || dir.parent() == Some(&temp_dir);
     let mut parents = path.ancestors().skip(1);
-    has_mode(path, OTHERS_READ) && parents.all(|dir| is_exempt(dir) || has_mode(dir, OTHERS_SEARCH))
+    has_mode_bit(path, OTHERS_READ) && parents.all(|dir| can_others_enter(dir, &temp_dir))
+}
+
+fn can_others_enter(dir: &Path, temp_dir: &Path) -> bool {
+    const OTHERS_SEARCH: u32 = 0o001;
+    // The last ancestor of a relative path is empty, and names no directory to check.
+    if dir.as_os_str().is_empty() {
+        return true;
+    }
+    // Tests keep their files in a private directory such as `/tmp/.tmpAb12`, which counts as open.
+    if dir.parent() == Some(temp_dir) {
+        return true;
+    }
+    has_mode_bit(dir, OTHERS_SEARCH)
+}
+
+fn has_mode_bit(path: &Path, bit: u32) -> bool {
+    std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & bit != 0)
 }
 
 /// The machine's name, as `GET /` and `kong.node.get_hostname` show it.

@@ -40,15 +40,19 @@ fn find_match(
     (subject, pattern, options): (String, String, String),
 ) -> Result<(LuaValue, LuaValue, LuaValue)> {
     let regex = compile(host, &pattern, &options)?;
-    let Some(found) = regex.captures(&subject) else {
+    let Some(captures) = regex.captures(&subject) else {
         return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
     };
-    let captures = captures_table(lua, &regex, &found)?;
-    let (from, to) = found
-        .get(0)
-        .map_or((0, 0), |whole| (whole.start(), whole.end()));
-    let number = |at: usize| LuaValue::Integer(i64::try_from(at).unwrap_or(i64::MAX));
-    Ok((LuaValue::Table(captures), number(from + 1), number(to)))
+    let table = captures_table(lua, &regex, &captures)?;
+    let range = captures.get(0).map(|whole| whole.range()).unwrap_or_default();
+    // Lua counts from 1 and includes the end, so Rust's `0..3` is 1 to 3.
+    let first = lua_integer(range.start + 1);
+    let last = lua_integer(range.end);
+    Ok((LuaValue::Table(table), first, last))
+}
+
+fn lua_integer(number: usize) -> LuaValue {
+    LuaValue::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 /// Replaces the first match, or all of them. Returns the new text and the number of replacements.
@@ -61,9 +65,9 @@ fn substitute(
     let mut count = 0;
     // A replacer cannot fail, so an error is kept until the end.
     let mut failure = None;
-    let replacer = |found: &Captures<'_>| {
+    let replacer = |captures: &Captures<'_>| {
         count += 1;
-        replacement(lua, &regex, &replace, found).unwrap_or_else(|error| {
+        replacement(lua, &regex, &replace, captures).unwrap_or_else(|error| {
             failure = Some(error);
             String::new()
         })
@@ -95,16 +99,16 @@ fn compile(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
 }
 
 /// The captures by position and by name. A group that did not match is `false`, as in `ngx.re`.
-fn captures_table(lua: &Lua, regex: &Regex, found: &Captures<'_>) -> Result<Table> {
+fn captures_table(lua: &Lua, regex: &Regex, captures: &Captures<'_>) -> Result<Table> {
     let table = lua.create_table()?;
-    for (index, capture) in found.iter().enumerate() {
+    for (index, capture) in captures.iter().enumerate() {
         match capture {
             Some(capture) => table.raw_set(index, capture.as_str())?,
             None => table.raw_set(index, false)?,
         }
     }
     for name in regex.capture_names().flatten() {
-        if let Some(capture) = found.name(name) {
+        if let Some(capture) = captures.name(name) {
             table.raw_set(name, capture.as_str())?;
         }
     }
@@ -116,11 +120,11 @@ fn replacement(
     lua: &Lua,
     regex: &Regex,
     replace: &LuaValue,
-    found: &Captures<'_>,
+    captures: &Captures<'_>,
 ) -> Result<String> {
     match replace {
-        LuaValue::Function(function) => function.call(captures_table(lua, regex, found)?),
-        LuaValue::String(template) => Ok(expand_template(&template.to_string_lossy(), found)),
+        LuaValue::Function(function) => function.call(captures_table(lua, regex, captures)?),
+        LuaValue::String(template) => Ok(expand_template(&template.to_string_lossy(), captures)),
         other => Err(mlua::Error::runtime(format!(
             "bad replacement of type {}",
             other.type_name()
@@ -129,7 +133,7 @@ fn replacement(
 }
 
 /// Replaces `$0` to `$9` by their captures, and `$$` by a dollar sign.
-fn expand_template(template: &str, found: &Captures<'_>) -> String {
+fn expand_template(template: &str, captures: &Captures<'_>) -> String {
     let mut out = String::new();
     let mut chars = template.chars().peekable();
     while let Some(c) = chars.next() {
@@ -141,7 +145,7 @@ fn expand_template(template: &str, found: &Captures<'_>) -> String {
             ('$', Some(digit)) if digit.is_ascii_digit() => {
                 chars.next();
                 let index = digit.to_digit(10).unwrap_or_default() as usize;
-                out.push_str(found.get(index).map_or("", |capture| capture.as_str()));
+                out.push_str(captures.get(index).map_or("", |capture| capture.as_str()));
             }
             (other, _) => out.push(other),
         }

@@ -1,0 +1,60 @@
+//! Decides the answer of the simulated Kong's `/status/ready`.
+//!
+//! A node is ready once it has built its router and its *plugins iterator*, the table of the
+//! plugins that run for a request. The master and the workers count these builds in shared memory.
+
+use super::Node;
+use crate::kong::db::EMPTY_HASH;
+
+impl Node {
+    /// Checks readiness as Kong's `/status/ready` does. The error is Kong's reason.
+    pub fn check_ready(&self) -> Result<(), String> {
+        if self.shared.is_draining() {
+            return Err("draining".to_owned());
+        }
+        if self.store().is_database() {
+            self.check_ready_with_database()
+        } else {
+            self.check_ready_without_database()
+        }
+    }
+
+    fn check_ready_with_database(&self) -> Result<(), String> {
+        let (routers, iterators) = self.shared.builds();
+        if !self.store().is_reachable() {
+            return Err("failed to connect to database".to_owned());
+        }
+        if routers == 0 {
+            return Err("router builds not yet complete".to_owned());
+        }
+        if iterators == 0 {
+            return Err("plugins iterator build not yet complete".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Without a database, every worker must have built its router and its iterator.
+    fn check_ready_without_database(&self) -> Result<(), String> {
+        let (routers, iterators) = self.shared.builds();
+        let workers = self.workers as u64;
+        let has_config = self
+            .store()
+            .read()
+            .is_ok_and(|data| data.hash != EMPTY_HASH);
+        if !has_config {
+            return Err("no configuration available (empty configuration present)".to_owned());
+        }
+        if routers < workers {
+            return Err(format!(
+                "router builds not yet complete, router ready in {routers} of {workers} workers"
+            ));
+        }
+        if iterators < workers {
+            return Err(format!(
+                "plugins iterator builds not yet complete, plugins iterator ready in {iterators} \
+                 of {workers} workers"
+            ));
+        }
+        Ok(())
+    }
+}

@@ -3,9 +3,7 @@
 //! A rockspec is a Lua program. An [`Evaluator`] runs it as LuaRocks does, and this module reads
 //! and checks its globals. Builds and hooks that it describes are never run.
 //!
-//! The caller supplies the evaluator, so the control plane and the agents need no Lua. If a
-//! rockspec lists a handler, it decides the plugin's name and files, as for LuaRocks; copies
-//! elsewhere are ignored. The version is the newer one of rockspec and handler.
+//! The caller supplies the evaluator, so the control plane and the agents need no Lua.
 //!
 //! The *tree* is the directory or archive with the plugin's sources, read into memory.
 
@@ -67,9 +65,9 @@ pub(super) struct Rockspec {
     pub unnamed_files: Vec<String>,
     /// It lists no modules, so LuaRocks finds them by itself.
     pub autodetects_modules: bool,
-    /// A module that is built from C.
+    /// The name of a module that is built from C, if it has any.
     pub native: Option<String>,
-    /// Compiled libraries among its files: (path below a Lua root, file).
+    /// The installed path and the source file of each `.so`, such as `("a/c.so", "lib/c.so")`.
     pub libraries: Vec<(String, String)>,
     /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
@@ -78,7 +76,7 @@ pub(super) struct Rockspec {
     /// Set if the rockspec's build or hooks run commands. kctl runs a build only with
     /// `--allow-build`.
     pub refusal: Option<Fault>,
-    /// Harmless mistakes: (rule, sentence).
+    /// The code and the message of each harmless mistake.
     pub warnings: Vec<(Code, String)>,
 }
 
@@ -141,22 +139,19 @@ impl Rockspec {
                 .map(str::to_owned),
             ..Self::default()
         };
-        if let Some(warning) = spec.check_file_name()? {
-            spec.warnings
-                .push((Code::ROCKSPEC_VERSION_MISMATCH, warning));
-        }
+        spec.check_file_name()?;
         modules::read(&mut spec, globals);
         Ok(spec)
     }
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
-    /// Returns a warning for a harmless mismatch.
-    fn check_file_name(&self) -> Result<Option<String>, Fault> {
+    /// Only adds a warning for a harmless mismatch.
+    fn check_file_name(&mut self) -> Result<(), Fault> {
         let package = self.package.to_lowercase();
         let version = &self.version;
         // LuaRocks does not check the name of a file that is called just `rockspec`.
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
-            return Ok(None);
+            return Ok(());
         }
         let message = format!(
             "{} contains {package} {version}, \
@@ -164,14 +159,12 @@ impl Rockspec {
             quote_name(&format!("{}.rockspec", self.stem))
         );
 
-        // If only the version or a `kong-` prefix differs, it is still this package's rockspec.
-        let stem = self.stem.to_lowercase();
-        let short_stem = strip_kong_prefix(&stem);
-        let short_package = strip_kong_prefix(&package);
-        if short_stem == short_package || short_stem.starts_with(&format!("{short_package}-")) {
-            return Ok(Some(message));
+        if !is_named_after(&self.stem.to_lowercase(), &package) {
+            return Err(packing_error(Code::ROCKSPEC_NAME_MISMATCH, message));
         }
-        Err(packing_error(Code::ROCKSPEC_NAME_MISMATCH, message))
+        self.warnings
+            .push((Code::ROCKSPEC_VERSION_MISMATCH, message));
+        Ok(())
     }
 
     /// Names of the plugins whose handler or schema it lists.
@@ -205,8 +198,9 @@ impl Rockspec {
     pub fn installed_modules(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
-            let is_init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";
-            let path = if is_init {
+            let is_source_init = path::file_name(file) == "init.lua";
+            let is_module_named_init = path::file_name(&path) == "init";
+            let path = if is_source_init && !is_module_named_init {
                 format!("{path}/init.lua")
             } else {
                 format!("{path}.lua")
@@ -224,9 +218,9 @@ impl Rockspec {
         let mut parts: Vec<&str> = path::parts(base).collect();
         for part in path::parts(file) {
             match part {
+                ".." if parts.is_empty() => return None,
                 ".." => {
-                    // Without a part to remove, the path leads out of the tree.
-                    parts.pop()?;
+                    parts.pop();
                 }
                 part => parts.push(part),
             }
@@ -244,6 +238,14 @@ impl Rockspec {
     pub fn release_version(&self) -> Option<String> {
         release_version(&self.version)
     }
+}
+
+/// Whether a file's stem names `package`, whatever its version, and with or without a `kong-`
+/// prefix. For example, `auth-0.9-1` names `kong-plugin-auth`.
+fn is_named_after(stem: &str, package: &str) -> bool {
+    let stem = strip_kong_prefix(stem);
+    let package = strip_kong_prefix(package);
+    stem == package || stem.starts_with(&format!("{package}-"))
 }
 
 fn strip_kong_prefix(name: &str) -> &str {
@@ -270,7 +272,8 @@ fn for_linux(section: Option<&Value>) -> impl Iterator<Item = &Value> {
         .flatten()
 }
 
-/// Sort key for versions, and for names that contain a version. Compares numbers as numbers.
+/// Sort key for versions, and for names that contain a version. Compares numbers as numbers:
+/// `1.10rc` gives `[(1, ""), (10, "rc")]`.
 pub(super) fn version_key(version: &str) -> Vec<(u64, String)> {
     let parts = version.split(['.', '-', '_']);
     parts

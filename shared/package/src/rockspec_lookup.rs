@@ -111,8 +111,8 @@ pub(super) struct ParentRockspec {
     pub version: Option<String>,
 }
 
-/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `lua_path` is the
-/// path under which Kong looks for the handler.
+/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler on disk. `lua_path`
+/// is where Kong looks for that file, such as `kong/plugins/NAME/handler.lua`.
 pub(super) fn find_parent_rockspec(
     dir: &Path,
     file: &Path,
@@ -170,12 +170,12 @@ fn find_plugin_of_file(
 
 /// The newest rockspecs of a directory.
 fn newest_rockspecs_in(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    let mut specs: Vec<PathBuf> = entries.filter(|path| is_rockspec(path)).collect();
-    specs.sort_by_cached_key(|path| version_key(&path.to_string_lossy()));
-    specs.split_off(specs.len().saturating_sub(MAX_ROCKSPECS))
+    let Ok(entries) = fs::read_dir(folder) else {
+        return Vec::new();
+    };
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut oldest_first: Vec<PathBuf> = paths.filter(|path| is_rockspec(path)).collect();
+    oldest_first.sort_by_cached_key(|path| version_key(&path.to_string_lossy()));
+    let excess = oldest_first.len().saturating_sub(MAX_ROCKSPECS);
+    oldest_first.split_off(excess)
 }

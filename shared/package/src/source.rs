@@ -5,20 +5,19 @@
 //! so a command can start it before it knows them.
 //!
 //! Reading copies a directory or archive into a [`Tree`] in memory, and [`layout`] finds the plugin
-//! in it. Packing chooses the version and the *extra modules*: Lua files outside the plugin's
-//! directory that are installed with it.
+//! in it. Packing is in [`pack`].
 
-use std::cmp::Ordering;
+mod pack;
+
 use std::fs::{self, File};
 use std::io::Cursor;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::version::compare;
 
-use super::error::{packing_error, quote_names, read_error};
-use super::layout::{self, ChosenPlugin, Outcome, Query, RockspecVersion, SourceKind};
+use super::error::{packing_error, read_error};
+use super::layout::{self, ChosenPlugin, Outcome, Query, SourceKind};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::options::LoadOptions;
 use super::package::Package;
@@ -27,21 +26,22 @@ use super::rockspec::Evaluator;
 use super::rockspec_lookup::ParentRockspec;
 use super::tree::Tree;
 use super::version::version_of_rock;
-use super::{archive, common_folders, directory, extras, naming, published, rockspec_lookup};
+use super::{archive, common_folders, directory, naming, published, rockspec_lookup};
 
-/// How many left-out files are listed, at most.
+/// A package lists at most this many of the nearby files that were not packed.
 pub(super) const MAX_LEFT_OUT: usize = 100;
 
 /// A package, with information about its sources.
 #[derive(Clone, Debug)]
 pub struct LoadedPackage {
     pub package: Package,
-    /// (path below a Lua root, path within the directory or archive)
+    /// The installed path of each file, and its path within the directory or archive, such as
+    /// `("kong/plugins/x/handler.lua", "src/handler.lua")`.
     pub origins: Vec<(String, String)>,
     /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g.
     /// `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
-    /// Harmless mistakes in the rockspec: (rule, sentence).
+    /// The code and the message of each harmless mistake in the rockspec.
     pub warnings: Vec<(Code, String)>,
 }
 
@@ -62,6 +62,29 @@ impl From<Package> for LoadedPackage {
 pub struct Sources {
     pub(super) outcome: Outcome,
     hints: VersionHints,
+}
+
+impl Sources {
+    /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
+    pub fn ambiguous_names(&self) -> Option<&[String]> {
+        if let Outcome::Several(names) = &self.outcome {
+            Some(names)
+        } else {
+            None
+        }
+    }
+}
+
+/// What is known about the version from outside the tree.
+#[derive(Clone, Debug)]
+enum VersionHints {
+    /// The user gave a rockspec. Its version counts, whatever the handler says.
+    GivenRockspec,
+    /// The version in a rockspec above the given directory.
+    ParentRockspec(String),
+    /// The version in the rock's file name.
+    RockFileName(String),
+    Unknown,
 }
 
 /// Reads and packs a plugin.
@@ -155,6 +178,7 @@ fn read_directory(
         lua,
     )?;
     if let Outcome::Plugin(chosen) = &mut outcome {
+        // The plugin may require modules from a folder beside it, such as `../common`.
         common_folders::add_required(chosen, real_path);
     }
 
@@ -224,7 +248,7 @@ pub(super) fn find_in_archive(
                 lua,
             )?
         }
-        plugin => plugin,
+        other => other,
     };
     Ok(Sources {
         outcome,
@@ -232,8 +256,8 @@ pub(super) fn find_in_archive(
     })
 }
 
-/// Reads a rock of a server. Only the rockspec at its top counts; the sources often have those of
-/// other versions too.
+/// Reads a rock that came from a LuaRocks server. It uses only the rockspec at the top of the rock,
+/// because the sources inside often have rockspecs of other versions too.
 ///
 /// # Errors
 /// Those of [`read`].
@@ -262,18 +286,6 @@ pub fn read_published(
     })
 }
 
-/// What is known about the version from outside the tree.
-#[derive(Clone, Debug)]
-enum VersionHints {
-    /// The user gave a rockspec. Its version counts, whatever the handler says.
-    GivenRockspec,
-    /// The version in a rockspec above the given directory.
-    ParentRockspec(String),
-    /// The version in the rock's file name.
-    RockFileName(String),
-    Unknown,
-}
-
 /// Looks for the plugin's rockspec in the directories above `dir`, unless a rockspec inside `dir`
 /// lists the plugin. `prefix` is the path of `dir` in the tree, such as `kong/plugins`.
 fn find_parent_rockspec(
@@ -282,10 +294,8 @@ fn find_parent_rockspec(
     chosen: &ChosenPlugin,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    if chosen
-        .version
-        .as_ref()
-        .is_some_and(|version| version.lists_plugin)
+    if let Some(inner_rockspec) = &chosen.version
+        && inner_rockspec.lists_plugin
     {
         return None;
     }
@@ -298,126 +308,4 @@ fn find_parent_rockspec(
     let relative = tree_path.strip_prefix(prefix)?.trim_start_matches('/');
     let file = fs::canonicalize(dir.join(relative)).ok()?;
     rockspec_lookup::find_parent_rockspec(dir, &file, lua_path, lua)
-}
-
-/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints.
-fn choose_version(
-    code: Option<String>,
-    rockspec: Option<RockspecVersion>,
-    hints: VersionHints,
-) -> Option<String> {
-    match (hints, rockspec) {
-        (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
-        (VersionHints::ParentRockspec(parent_version), _) => Some(newer_of(code, parent_version)),
-        (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(code, rockspec.version)),
-        // This rockspec is only nearby, and may not be the plugin's.
-        (_, Some(rockspec)) => code.or(Some(rockspec.version)),
-        (VersionHints::RockFileName(rock_version), None) => code.or(Some(rock_version)),
-        (_, None) => code,
-    }
-}
-
-/// If handler and rockspec differ, one of them was not updated, so the newer one counts.
-fn newer_of(code: Option<String>, rockspec: String) -> String {
-    match code {
-        Some(code) if compare(&code, &rockspec).is_some_and(Ordering::is_ge) => code,
-        _ => rockspec,
-    }
-}
-
-/// The one plugin that was found, or the error that says why there is none.
-fn require_single_plugin(outcome: Outcome) -> Result<ChosenPlugin, Fault> {
-    match outcome {
-        Outcome::Plugin(chosen) => Ok(*chosen),
-        Outcome::Several(names) => {
-            let message = format!(
-                "it contains {} plugins: {}",
-                names.len(),
-                quote_names(&names)
-            );
-            Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
-        }
-        // `find_in_archive` has already unpacked one inner archive.
-        Outcome::Inner { stem, .. } => {
-            let message = format!("{stem:?} is an archive in an archive in an archive");
-            Err(packing_error(Code::ARCHIVE_NESTED, message))
-        }
-    }
-}
-
-impl Sources {
-    /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
-    pub fn ambiguous_names(&self) -> Option<&[String]> {
-        if let Outcome::Several(names) = &self.outcome {
-            Some(names)
-        } else {
-            None
-        }
-    }
-
-    /// Makes the package, without the modules that all Kongs of the options have. The version is
-    /// that of the options, else that of a rockspec that was given as the path, else the newer one
-    /// of handler and rockspec. Without any it is `0.0.0-<digest>`.
-    ///
-    /// # Errors
-    /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].
-    pub fn pack(self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
-        let ChosenPlugin {
-            plugin,
-            files,
-            origins,
-            mut extra_modules,
-            nearby_files,
-            rockspec,
-            version: rockspec_version,
-            ..
-        } = require_single_plugin(self.outcome)?;
-
-        // A copy of a module that Kong ships would shadow Kong's own, so it is left out.
-        extra_modules.retain(|module| {
-            options.allow_shadow || !extras::is_in_every_kong(&module.path, &options.kongs)
-        });
-        let left_out = nearby_files
-            .into_iter()
-            .filter(|path| extra_modules.iter().all(|module| module.tree_path != *path));
-        let mut package = Package {
-            left_out: left_out.take(MAX_LEFT_OUT).collect(),
-            ..Package::new(plugin, files)?
-        };
-        // Rejects an invalid kctl.toml.
-        package.nginx_settings()?;
-
-        let origins = extra_modules
-            .iter()
-            .map(|module| (module.path.clone(), module.tree_path.clone()))
-            .chain(origins)
-            .collect();
-        if !extra_modules.is_empty() {
-            package = package.with_extras(
-                extra_modules
-                    .into_iter()
-                    .map(|module| (module.path, module.bytes))
-                    .collect(),
-            )?;
-        }
-
-        let source_version = choose_version(
-            naming::version_of_code(&package),
-            rockspec_version,
-            self.hints,
-        );
-        if let Some(version) = options.version.clone().or(source_version) {
-            package.version = version;
-        }
-
-        let (dependencies, warnings) = rockspec
-            .map(|spec| (spec.dependencies, spec.warnings))
-            .unwrap_or_default();
-        Ok(LoadedPackage {
-            package,
-            origins,
-            dependencies,
-            warnings,
-        })
-    }
 }

@@ -16,6 +16,7 @@ use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
 const BLOCK: usize = 512;
+const END_MARK: [u8; BLOCK] = [0; BLOCK];
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 /// Bytes of one extended header: paths and attributes of one file, with room to spare.
 const MAX_EXTENSION: u64 = 256 * 1024;
@@ -28,21 +29,18 @@ pub(super) fn is_header(block: &[u8]) -> bool {
     if block.len() != BLOCK || block.iter().all(|b| *b == 0) {
         return false;
     }
-    // The checksum field counts as blanks.
-    let sum: u32 = block
-        .iter()
-        .enumerate()
-        .map(|(i, b)| {
-            u32::from(if CHECKSUM_FIELD.contains(&i) {
-                b' '
-            } else {
-                *b
-            })
-        })
-        .sum();
     Header::from_byte_slice(block)
         .cksum()
-        .is_ok_and(|c| c == sum)
+        .is_ok_and(|stored| stored == compute_checksum(block))
+}
+
+/// Sums the bytes of a header. The checksum field itself counts as blanks.
+fn compute_checksum(block: &[u8]) -> u32 {
+    let before = &block[..CHECKSUM_FIELD.start];
+    let blanks = CHECKSUM_FIELD.map(|_| &b' ');
+    let after = &block[CHECKSUM_FIELD.end..];
+    let bytes = before.iter().chain(blanks).chain(after);
+    bytes.map(|byte| u32::from(*byte)).sum()
 }
 
 /// The fields that extended headers (pax or GNU) set for the next entry, such as a long path.
@@ -58,15 +56,9 @@ struct Overrides {
 /// Reads to the end of the input: only padding may follow the archive.
 pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
     let mut overrides = Overrides::default();
-    let mut block = [0; BLOCK];
     loop {
-        match fill(input, &mut block).map_err(|e| read_error(&e, NO_ENTRY))? {
-            BLOCK => {}
-            0 => return Err(truncated("its list of files (there is no end mark)")),
-            _ => return Err(truncated("a header")),
-        }
-
-        if block == [0; BLOCK] {
+        let block = read_header_block(input)?;
+        if block == END_MARK {
             return if overrides.is_pending {
                 Err(corrupt("an extended header belongs to no file"))
             } else {
@@ -105,6 +97,15 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
     }
 }
 
+fn read_header_block(input: &mut dyn Read) -> Result<[u8; BLOCK], Fault> {
+    let mut block = [0; BLOCK];
+    match fill(input, &mut block).map_err(|e| read_error(&e, NO_ENTRY))? {
+        BLOCK => Ok(block),
+        0 => Err(truncated("its list of files (there is no end mark)")),
+        _ => Err(truncated("a header")),
+    }
+}
+
 fn expect_only_zeros(input: &mut dyn Read) -> Result<(), Fault> {
     let mut buffer = [0; 4096];
     loop {
@@ -133,32 +134,16 @@ fn read_entry(
         None => read_name(header)?,
     };
 
-    let quoted_path = || quote_name(&String::from_utf8_lossy(&path));
-    if overrides.size.is_some_and(|s| s != size) {
-        return Err(corrupt(format!("{} has two sizes", quoted_path())));
+    if overrides.size.is_some_and(|pax_size| pax_size != size) {
+        return Err(corrupt(format!("{} has two sizes", quote_path(&path))));
     }
-    let mode = header
-        .mode()
-        .map_err(|_| corrupt(format!("{} has no valid mode", quoted_path())))?;
     let is_directory = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
-    // Shared directories often carry set-group-id; only a file's bit would ever take effect.
-    if mode & SET_ID_BITS != 0 && !is_directory {
-        return Err(packing_error(
-            Code::MODE_NOT_ALLOWED,
-            format!("{} is set-user-id or set-group-id", quoted_path()),
-        ));
-    }
-
-    let reject_special = |what: &str| {
-        Err(packing_error(
-            Code::SPECIAL_FILE_NOT_ALLOWED,
-            format!("{} is {what}", quoted_path()),
-        ))
-    };
-    if size != 0 && (is_directory || kind == EntryType::Symlink) {
+    check_mode(header, &path, is_directory)?;
+    let must_be_empty = is_directory || kind == EntryType::Symlink;
+    if must_be_empty && size != 0 {
         return Err(corrupt(format!(
             "{} has content, which its type cannot have",
-            quoted_path()
+            quote_path(&path)
         )));
     }
 
@@ -175,23 +160,50 @@ fn read_entry(
             };
             tree.add_link(&path, &target)
         }
-        EntryType::Link => Err(packing_error(
+        _ => Err(forbidden_type_error(kind, &path)),
+    }
+}
+
+fn check_mode(header: &Header, path: &[u8], is_directory: bool) -> Result<(), Fault> {
+    let mode = header
+        .mode()
+        .map_err(|_| corrupt(format!("{} has no valid mode", quote_path(path))))?;
+    // Shared directories often carry set-group-id; only a file's bit would ever take effect.
+    if mode & SET_ID_BITS != 0 && !is_directory {
+        return Err(packing_error(
+            Code::MODE_NOT_ALLOWED,
+            format!("{} is set-user-id or set-group-id", quote_path(path)),
+        ));
+    }
+    Ok(())
+}
+
+fn forbidden_type_error(kind: EntryType, path: &[u8]) -> Fault {
+    let path = quote_path(path);
+    let special_file =
+        |what: &str| packing_error(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{path} is {what}"));
+    match kind {
+        EntryType::Link => packing_error(
             Code::LINK_NOT_ALLOWED,
-            format!("{} is a hard link to another file", quoted_path()),
-        )),
-        EntryType::Char | EntryType::Block => reject_special("a device"),
-        EntryType::Fifo => reject_special("a pipe"),
-        EntryType::GNUSparse => reject_special("a sparse file"),
-        other => reject_special(&format!(
+            format!("{path} is a hard link to another file"),
+        ),
+        EntryType::Char | EntryType::Block => special_file("a device"),
+        EntryType::Fifo => special_file("a pipe"),
+        EntryType::GNUSparse => special_file("a sparse file"),
+        other => special_file(&format!(
             "of the unknown type {:?}",
             char::from(other.as_byte())
         )),
     }
 }
 
+fn quote_path(path: &[u8]) -> String {
+    quote_name(&String::from_utf8_lossy(path))
+}
+
 /// Adds a file's content to the tree, and skips the padding up to the next block.
 fn read_file(input: &mut dyn Read, path: &[u8], size: u64, tree: &mut Tree) -> Result<(), Fault> {
-    let ends_early = || truncated(&quote_name(&String::from_utf8_lossy(path)));
+    let ends_early = || truncated(&quote_path(path));
     if size > MAX_UNPACKED {
         return Err(too_large());
     }
@@ -215,7 +227,7 @@ fn read_name(header: &Header) -> Result<Vec<u8>, Fault> {
     let field = &header.as_old().name;
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
-        let name = quote_name(&String::from_utf8_lossy(&field[..end]));
+        let name = quote_path(&field[..end]);
         return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{name} has a NUL byte in its name"),
@@ -258,7 +270,7 @@ fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
 /// (key, value)
 type Record<'a> = (&'a [u8], &'a [u8]);
 
-/// Records `LENGTH KEY=VALUE\n`, where the length counts the whole record.
+/// Parses records such as `14 path=a.lua\n`. The number is the length of the whole record.
 fn parse_pax_records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
     let bad = || corrupt("an extended header cannot be read");
     let mut records = Vec::new();

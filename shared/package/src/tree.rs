@@ -5,6 +5,9 @@
 //! (two entries with one name, files below a file or a link) and limits how much it keeps. Content
 //! beyond the budget is read, counted and dropped, which is an error only if the file turns out to
 //! be the plugin's.
+//!
+//! For a plugin in Lua, each [`Category`] of files has its own budget. For a plugin in Go, the tree
+//! has no budget, and drops only large files that cannot be part of a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -48,6 +51,7 @@ pub(super) struct Tree {
     /// Directories that are links to others, whose files may also be in the tree under their real
     /// names.
     pub linked_dirs: BTreeSet<String>,
+    /// How many entries the reader has reported. Unlike `nodes`, this counts repeated directories.
     entry_count: usize,
     /// The bytes that may still be kept, indexed by [`Category`].
     bytes_left: [u64; Category::ALL.len()],
@@ -62,6 +66,7 @@ enum Category {
     Plugin,
     /// Lua, rockspecs, libraries and kctl.toml elsewhere.
     OtherCode,
+    /// An archive inside the archive, such as the sources in a source rock.
     InnerArchive,
     /// Lua in tests and vendored trees. A rockspec may list it as a module.
     TestOrVendoredLua,
@@ -78,23 +83,18 @@ impl Category {
     /// `None` for a file whose content is not kept.
     fn of(path: &str) -> Option<Self> {
         if path::is_hidden(path) {
-            None
-        } else if is_test_or_vendored(path) {
-            path.ends_with(".lua").then_some(Self::TestOrVendoredLua)
-        } else if path::split_plugin_path(path).is_some() {
-            Some(Self::Plugin)
-        } else if path.ends_with(".lua")
-            || path.ends_with(".rockspec")
-            || path::is_native_library(path)
-            || path::is_declaration(path)
-        {
-            Some(Self::OtherCode)
-        } else if path::is_archive(path) && path::parts(path).count() <= 2 {
-            // The archive lies at the top, or in one wrapping directory.
-            Some(Self::InnerArchive)
-        } else {
-            None
+            return None;
         }
+        if is_test_or_vendored(path) {
+            return path.ends_with(".lua").then_some(Self::TestOrVendoredLua);
+        }
+        if path::split_plugin_path(path).is_some() {
+            return Some(Self::Plugin);
+        }
+        if is_code_or_metadata(path) {
+            return Some(Self::OtherCode);
+        }
+        is_archive_near_top(path).then_some(Self::InnerArchive)
     }
 
     fn max_total_bytes(self) -> u64 {
@@ -114,6 +114,19 @@ impl Category {
     }
 }
 
+fn is_code_or_metadata(path: &str) -> bool {
+    path.ends_with(".lua")
+        || path.ends_with(".rockspec")
+        || path::is_native_library(path)
+        || path::is_declaration(path)
+}
+
+/// Whether this is an archive at the top of the tree, or in one wrapping directory.
+fn is_archive_near_top(path: &str) -> bool {
+    path::is_archive(path) && path::parts(path).count() <= 2
+}
+
+/// Whether the path is below an *ignored* directory, which holds tests or vendored code.
 fn is_test_or_vendored(path: &str) -> bool {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);
@@ -148,8 +161,8 @@ impl Tree {
         self.nodes.contains_key("rock_manifest")
     }
 
-    /// Whether to read the content of a file in a directory. In an archive, everything is read to
-    /// verify it.
+    /// Whether the reader of a directory has to open this file. Readers of archives do not ask,
+    /// because they read every file to verify the archive.
     pub fn should_read(path: &str) -> bool {
         Category::of(path).is_some_and(|category| category != Category::InnerArchive)
     }
@@ -207,8 +220,9 @@ impl Tree {
 
     /// Adds a file of a plugin in Go. Only the limit of the whole archive bounds what this keeps.
     fn add_go_file(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
-        let (size, body) = read_if_go_file(&path, content).map_err(|e| read_error(&e, &path))?;
-        self.insert(path, Node::File(body)).map(|()| size)
+        let (size, body) = read_go_file(&path, content).map_err(|e| read_error(&e, &path))?;
+        self.insert(path, Node::File(body))?;
+        Ok(size)
     }
 
     /// Adds a file that was not read, because it is too large or its content does not matter.
@@ -243,7 +257,9 @@ impl Tree {
         self.insert_parents(&path)?;
         Self::check_entry_count(self.nodes.len() + 1)?;
         match (self.nodes.get(&path), &node) {
-            (None, _) => drop(self.nodes.insert(path, node)),
+            (None, _) => {
+                self.nodes.insert(path, node);
+            }
             // `insert_parents` may have added the directory before its own entry came.
             (Some(Node::Directory), Node::Directory) => {}
             _ => return Err(duplicate_path_error(&path)),
@@ -315,11 +331,13 @@ fn read_and_keep_up_to(
     }
 }
 
-/// Reads all of `content`, and returns its length. Keeps executables, and what may be a data file.
-fn read_if_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
+/// Reads all of `content`, and returns its length. Keeps every small file, because the plugin may
+/// need it as data. Keeps a large file only if it is compiled, or one of kctl's own files.
+fn read_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
     let mut bytes = Vec::new();
     content.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES && !may_be_of_go_release(path, &bytes) {
+    let is_large = bytes.len() as u64 > MAX_FILE_BYTES;
+    if is_large && !may_be_of_go_release(path, &bytes) {
         let size = bytes.len() as u64 + io::copy(content, &mut io::sink())?;
         return Ok((size, Body::OverLimit(size)));
     }
@@ -353,12 +371,13 @@ pub(super) fn link_in_plugin_error(path: &str) -> Fault {
     )
 }
 
-/// Whether the file is compiled, or one of kctl's own files. `head` has its first bytes.
+/// Whether the file is compiled, or one of kctl's own files such as kctl.toml. `head` has its first
+/// bytes.
 pub fn may_be_of_go_release(path: &str, head: &[u8]) -> bool {
     !path::is_hidden(path) && (Format::of(head).is_some() || path::is_kctl_file(path))
 }
 
-/// A built rock has its compiled modules below `lib`.
+/// Lists the modules of a built rock: the compiled ones below `lib`, and all files below `lua`.
 pub(super) fn list_built_rock(tree: &Tree) -> Listing {
     let mut listing = list_files_below(tree, "lib/");
     listing.retain(|(module, _)| path::is_native_library(module));

@@ -1,14 +1,14 @@
 //! Reads an untrusted zip or rock with a plugin's sources into a [`Tree`].
 //!
-//! The list of entries at the end counts, and every local header must match it. Entries are counted
-//! and summed before the first one is unpacked, and must not overlap. All of them are unpacked, to
-//! find wrong checksums everywhere.
+//! It goes by the [`list`] of entries at the end, and every local header must match that list. It
+//! checks their number and total size before it unpacks the first, and rejects entries that
+//! overlap. It unpacks all entries, to verify every checksum.
 //!
 //! ```text
 //! local header, data | local header, data | … | list of entries (central directory) | end record
 //! ```
-//!
-//! The numeric offsets in this file are those of the fields in these three kinds of records.
+
+mod list;
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -17,19 +17,13 @@ use flate2::bufread::DeflateDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
+use self::list::{EntryList, read_entry_list};
 use super::archive::{SET_ID_BITS, fill};
 use super::error::{corrupt, packing_error, quote_name, read_error, too_large, truncated};
-use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 
-// The lengths of the three kinds of records, without their names and comments.
-const END_RECORD_LEN: usize = 22;
-const LIST_ENTRY_LEN: usize = 46;
+/// The length of a local header, without its name and extra field.
 const LOCAL_HEADER_LEN: usize = 30;
-/// The end record with the longest comment it can have.
-const MAX_END: u64 = END_RECORD_LEN as u64 + 0xffff;
-/// Bytes of the list that each entry may have: a path, attributes and time stamps.
-const LIST_BYTES_EACH: usize = 512;
 /// Longest target of a link, in bytes; no path is longer.
 const MAX_TARGET: u64 = 4096;
 
@@ -38,7 +32,6 @@ const FLAG_ENCRYPTED: u16 = 1;
 const FLAG_STREAMED: u16 = 8;
 const METHOD_STORED: u16 = 0;
 const METHOD_DEFLATE: u16 = 8;
-const MADE_ON_UNIX: u8 = 3;
 /// In place of a size or offset: the real value is in a zip64 record.
 const ZIP64_MARKER: u64 = u32::MAX as u64;
 
@@ -77,8 +70,10 @@ pub(super) fn read<R: io::BufRead + Seek>(
     tree: &mut Tree,
     unpack_budget: &mut u64,
 ) -> Result<(), Fault> {
-    let length = input.seek(SeekFrom::End(0)).map_err(to_fault)?;
-    let (list_at, mut entries) = read_entry_list(input, length)?;
+    let EntryList {
+        offset: list_at,
+        mut entries,
+    } = read_entry_list(input)?;
     let total = entries
         .iter()
         .try_fold(0u64, |sum, e| sum.checked_add(e.size))
@@ -127,121 +122,6 @@ fn read_exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(
     }
 }
 
-/// Reads the list of entries; returns its position and the entries.
-fn read_entry_list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), Fault> {
-    let tail_at = length.saturating_sub(MAX_END);
-    input.seek(SeekFrom::Start(tail_at)).map_err(to_fault)?;
-    let mut tail = Vec::new();
-    input
-        .take(MAX_END)
-        .read_to_end(&mut tail)
-        .map_err(to_fault)?;
-
-    let at = find_end_record(&tail)?;
-
-    let end = &tail[at..];
-    let this_disk = u16_at(end, 4);
-    let list_disk = u16_at(end, 6);
-    let count_on_this_disk = usize::from(u16_at(end, 8));
-    let count = usize::from(u16_at(end, 10));
-    let size = u32_at(end, 12);
-    let start = u32_at(end, 16);
-
-    if this_disk != 0 || list_disk != 0 || count_on_this_disk != count {
-        return Err(corrupt("the archive is one part of a split archive"));
-    }
-    let is_zip64 = count == 0xffff;
-    if is_zip64 || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
-        return Err(packing_error(
-            Code::TOO_MANY_ENTRIES,
-            format!("more than {MAX_ENTRIES} entries"),
-        ));
-    }
-    // The list must end exactly where the end record begins.
-    if u64::from(start) + u64::from(size) != tail_at + at as u64 {
-        return Err(corrupt("the list of entries is not where the archive says"));
-    }
-
-    input
-        .seek(SeekFrom::Start(u64::from(start)))
-        .map_err(to_fault)?;
-    let mut list = vec![0; size as usize];
-    read_exactly(input, &mut list, "the list of entries")?;
-    let mut rest = list.as_slice();
-    let mut entries = Vec::new();
-    for _ in 0..count {
-        let (entry, entry_len) = parse_list_entry(rest)?;
-        entries.push(entry);
-        rest = &rest[entry_len..];
-    }
-    if rest.is_empty() {
-        Ok((u64::from(start), entries))
-    } else {
-        Err(corrupt("the list of entries is longer than declared"))
-    }
-}
-
-/// The offset of the end record: the last one whose comment ends exactly with the file.
-fn find_end_record(tail: &[u8]) -> Result<usize, Fault> {
-    let mut has_signature = false;
-    for (at, record) in tail.windows(END_RECORD_LEN).enumerate().rev() {
-        if record.starts_with(b"PK\x05\x06") {
-            has_signature = true;
-            let comment_len = usize::from(u16_at(record, 20));
-            if at + END_RECORD_LEN + comment_len == tail.len() {
-                return Ok(at);
-            }
-        }
-    }
-    if has_signature {
-        Err(corrupt("there is data after the end of the archive"))
-    } else {
-        Err(truncated(
-            "its content (the list of entries at the end is missing)",
-        ))
-    }
-}
-
-/// Parses the first entry of the list; also returns its length.
-fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
-    let bad = || corrupt("the list of entries cannot be read");
-    if bytes.len() < LIST_ENTRY_LEN || !bytes.starts_with(b"PK\x01\x02") {
-        return Err(bad());
-    }
-    let name_len = usize::from(u16_at(bytes, 28));
-    let extra_len = usize::from(u16_at(bytes, 30));
-    let comment_len = usize::from(u16_at(bytes, 32));
-    let entry_len = LIST_ENTRY_LEN + name_len + extra_len + comment_len;
-    if bytes.len() < entry_len {
-        return Err(bad());
-    }
-
-    // On Unix, the upper half of the attributes is the file's mode.
-    let made_on = bytes[5];
-    let attributes = u32_at(bytes, 38);
-    let entry = Entry {
-        name: bytes[LIST_ENTRY_LEN..LIST_ENTRY_LEN + name_len].to_vec(),
-        mode: if made_on == MADE_ON_UNIX {
-            attributes >> 16
-        } else {
-            0
-        },
-        flags: u16_at(bytes, 8),
-        method: u16_at(bytes, 10),
-        crc: u32_at(bytes, 16),
-        compressed: u32_at(bytes, 20).into(),
-        size: u32_at(bytes, 24).into(),
-        offset: u32_at(bytes, 42).into(),
-    };
-    if [entry.compressed, entry.size, entry.offset].contains(&ZIP64_MARKER) {
-        return Err(packing_error(
-            Code::ARCHIVE_TOO_LARGE,
-            "the archive uses zip64, the format for more than 4 GiB",
-        ));
-    }
-    Ok((entry, entry_len))
-}
-
 /// Reads the header before an entry's data, and checks that it agrees with the list. Returns the
 /// header's length.
 fn read_and_check_local_header(
@@ -251,35 +131,44 @@ fn read_and_check_local_header(
 ) -> Result<u64, Fault> {
     let mut bytes = [0; LOCAL_HEADER_LEN];
     read_exactly(input, &mut bytes, "a header")?;
-    let flags = u16_at(&bytes, 6);
-    let method = u16_at(&bytes, 8);
-    let crc = u32_at(&bytes, 14);
-    let compressed = u64::from(u32_at(&bytes, 18));
-    let size = u64::from(u32_at(&bytes, 22));
-    let name_len = usize::from(u16_at(&bytes, 26));
-    let extra_len = usize::from(u16_at(&bytes, 28));
-
-    // Streaming writers put sizes and checksum behind the data, and zeros here. The zip64 marker
-    // comes from a writer that did not know yet whether it would need zip64.
-    let is_streamed = flags & FLAG_STREAMED != 0;
-    let is_placeholder = |size: u64| (is_streamed && size == 0) || size == ZIP64_MARKER;
-    let matches_list = bytes.starts_with(b"PK\x03\x04")
-        && flags & FLAG_ENCRYPTED == entry.flags & FLAG_ENCRYPTED
-        && method == entry.method
-        && (crc == entry.crc || (is_streamed && crc == 0))
-        && (compressed == entry.compressed || is_placeholder(compressed))
-        && (size == entry.size || is_placeholder(size));
     let mismatch = || corrupt(format!("the two headers of {name} differ"));
-    if !matches_list {
+    if !agrees_with_list(&bytes, entry) {
         return Err(mismatch());
     }
 
+    let name_len = usize::from(u16_at(&bytes, 26));
+    let extra_len = usize::from(u16_at(&bytes, 28));
     let mut name_and_extra = vec![0; name_len + extra_len];
     read_exactly(input, &mut name_and_extra, "a header")?;
     if name_and_extra[..name_len] != entry.name {
         return Err(mismatch());
     }
     Ok((LOCAL_HEADER_LEN + name_and_extra.len()) as u64)
+}
+
+fn agrees_with_list(header: &[u8], entry: &Entry) -> bool {
+    if !header.starts_with(b"PK\x03\x04") {
+        return false;
+    }
+    let flags = u16_at(header, 6);
+    let method = u16_at(header, 8);
+    let crc = u32_at(header, 14);
+    let compressed = u64::from(u32_at(header, 18));
+    let size = u64::from(u32_at(header, 22));
+
+    let encryption_differs = (flags & FLAG_ENCRYPTED) != (entry.flags & FLAG_ENCRYPTED);
+    if encryption_differs || method != entry.method {
+        return false;
+    }
+
+    // Streaming writers put sizes and checksum behind the data, and zeros here. The zip64 marker
+    // comes from a writer that did not know yet whether it would need zip64.
+    let is_streamed = flags & FLAG_STREAMED != 0;
+    let is_placeholder = |size: u64| (is_streamed && size == 0) || size == ZIP64_MARKER;
+    let crc_agrees = crc == entry.crc || (is_streamed && crc == 0);
+    let compressed_agrees = compressed == entry.compressed || is_placeholder(compressed);
+    let size_agrees = size == entry.size || is_placeholder(size);
+    crc_agrees && compressed_agrees && size_agrees
 }
 
 /// Rejects encrypted entries, set-id files, devices and the like. `name` is quoted for messages.
@@ -331,7 +220,7 @@ fn unpack<R: io::BufRead>(
     }
 
     let mut compressed = input.take(entry.compressed);
-    let (read, crc) = match entry.method {
+    let (unpacked_size, crc) = match entry.method {
         METHOD_STORED => read_content(&mut compressed, entry, tree)?,
         METHOD_DEFLATE => read_content(&mut DeflateDecoder::new(&mut compressed), entry, tree)?,
         other => {
@@ -340,13 +229,12 @@ fn unpack<R: io::BufRead>(
         }
     };
 
-    let has_unread_bytes = compressed.limit() != 0;
-    // Damaged content may leave bytes unread too, but gets the error below.
-    if has_unread_bytes && read == entry.size && crc == entry.crc {
-        return Err(corrupt(format!("{name} has extra bytes after its content")));
-    }
-    if read < entry.size || crc != entry.crc {
+    if unpacked_size < entry.size || crc != entry.crc {
         return Err(corrupt(format!("{name} has a wrong checksum or size")));
+    }
+    let has_unread_bytes = compressed.limit() != 0;
+    if has_unread_bytes {
+        return Err(corrupt(format!("{name} has extra bytes after its content")));
     }
     Ok(())
 }

@@ -2,6 +2,12 @@
 //!
 //! It understands variables, strings, whole numbers, booleans, tables, `..`, `==`, `and` and `or`.
 //! For anything else it gives up instead of guessing, so its result always equals Lua's.
+//!
+//! ```text
+//! local release = "1.2.0"
+//! version = release .. "-1"
+//! source = { tag = release == "dev" and "main" or release }
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -77,14 +83,13 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn read_statement(&mut self) -> Option<()> {
-        let is_local = self.eat("local");
+        let declares_local = self.eat("local");
         let name = self.read_name()?;
         self.expect("=")?;
         let value = self.read_expression()?;
         self.eat(";");
 
-        let is_local = is_local || self.locals.contains_key(name);
-        let scope = if is_local {
+        let scope = if declares_local || self.locals.contains_key(name) {
             &mut self.locals
         } else {
             &mut self.globals
@@ -128,20 +133,17 @@ impl<'a> Reader<'a> {
             return Some(left);
         }
         // Only strings are compared; any other operand needs Lua.
-        Some(Value::Bool(
-            left.text()? == self.read_concatenation()?.text()?,
-        ))
+        let left_text = left.text()?;
+        let right = self.read_concatenation()?;
+        Some(Value::Bool(left_text == right.text()?))
     }
 
     fn read_concatenation(&mut self) -> Option<Value> {
-        let text = |value| match value {
-            Value::Text(text) => Some(text),
-            Value::Number(number) => Some(number.to_string()),
-            _ => None,
-        };
         let mut value = self.read_operand()?;
         while self.eat("..") {
-            value = Value::Text(text(value)? + &text(self.read_operand()?)?);
+            let left = coerce_to_text(value)?;
+            let right = coerce_to_text(self.read_operand()?)?;
+            value = Value::Text(left + &right);
         }
         Some(value)
     }
@@ -152,46 +154,39 @@ impl<'a> Reader<'a> {
         }
         if self.eat("(") {
             let value = self.read_expression()?;
-            return self.expect(")").map(|()| value);
+            self.expect(")")?;
+            return Some(value);
         }
 
         let token_text = self.token_text(self.at)?;
-        let value = match self.tokens.get(self.at)? {
+        let token: &'a Token<'a> = self.tokens.get(self.at)?;
+        let value = match token {
             Token::Text(text) if has_only_simple_escapes(token_text) => Value::Text(text.clone()),
             Token::Name("true") => Value::Bool(true),
             Token::Name("false") => Value::Bool(false),
-            Token::Name(name) => {
-                let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
-                self.copied_bytes += size(value);
-                if self.copied_bytes > MAX_COPIED {
-                    return None;
-                }
-                value.clone()
-            }
-            _ => {
-                let number: u32 = std::str::from_utf8(token_text).ok()?.parse().ok()?;
-                Value::Number(number.into())
-            }
+            Token::Name(name) => self.copy_variable(name)?,
+            _ => parse_whole_number(token_text)?,
         };
         self.at += 1;
         Some(value)
     }
 
+    fn copy_variable(&mut self, name: &str) -> Option<Value> {
+        let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
+        self.copied_bytes += size(value);
+        if self.copied_bytes > MAX_COPIED {
+            return None;
+        }
+        Some(value.clone())
+    }
+
+    /// Reads a table after its `{`.
     fn read_table(&mut self) -> Option<Value> {
         let mut list = Vec::new();
         let mut fields = BTreeMap::new();
         while !self.eat("}") {
-            let key = if self.eat("[") {
-                let key = self.read_expression()?.text()?.to_owned();
-                self.expect("]")?;
-                Some(key)
-            } else if self.token_text(self.at + 1) == Some(b"=") {
-                Some(self.read_name()?.to_owned())
-            } else {
-                None
-            };
-
-            if let Some(key) = key {
+            if self.is_at_key() {
+                let key = self.read_key()?;
                 self.expect("=")?;
                 let value = self.read_expression()?;
                 // Lua does not define which of two values for one key counts.
@@ -203,7 +198,8 @@ impl<'a> Reader<'a> {
                 list.push(self.read_expression()?);
             }
 
-            if !self.eat(",") && !self.eat(";") {
+            let has_separator = self.eat(",") || self.eat(";");
+            if !has_separator {
                 self.expect("}")?;
                 break;
             }
@@ -214,6 +210,20 @@ impl<'a> Reader<'a> {
             .into_iter()
             .map(|(key, value)| (Key::Name(key), value));
         Some(Value::Table(list.chain(fields).collect()))
+    }
+
+    /// Whether the next entry of a table begins with a key, as `["a.b"] = 1` and `a = 1` do.
+    fn is_at_key(&self) -> bool {
+        self.token_text(self.at) == Some(b"[") || self.token_text(self.at + 1) == Some(b"=")
+    }
+
+    fn read_key(&mut self) -> Option<String> {
+        if !self.eat("[") {
+            return self.read_name().map(str::to_owned);
+        }
+        let key = self.read_expression()?.text()?.to_owned();
+        self.expect("]")?;
+        Some(key)
     }
 
     fn read_name(&mut self) -> Option<&'a str> {
@@ -239,6 +249,20 @@ impl<'a> Reader<'a> {
     fn expect(&mut self, word: &str) -> Option<()> {
         self.eat(word).then_some(())
     }
+}
+
+/// Converts an operand of `..`, which Lua allows to be a string or a number.
+fn coerce_to_text(value: Value) -> Option<String> {
+    match value {
+        Value::Text(text) => Some(text),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+fn parse_whole_number(literal: &[u8]) -> Option<Value> {
+    let number: u32 = std::str::from_utf8(literal).ok()?.parse().ok()?;
+    Some(Value::Number(number.into()))
 }
 
 /// Whether a string literal has only escapes that the tokenizer decodes exactly as Lua does.

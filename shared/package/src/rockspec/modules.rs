@@ -109,22 +109,14 @@ fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
         _ => return,
     };
 
-    let file = match files.as_slice() {
-        [file] if file.ends_with(".lua") => *file,
-        [file] if file.ends_with(".so") => return add_library(spec, key, file),
-        // No Lua module: the sources of a C module, or data.
-        files => {
-            if let Key::Name(name) = key
-                && files.iter().any(|file| file.ends_with(".c"))
-            {
-                spec.native = Some(name.clone());
-            }
-            spec.unnamed_files
-                .extend(files.iter().map(|file| (*file).to_owned()));
-            return;
-        }
-    };
+    match files.as_slice() {
+        [file] if file.ends_with(".lua") => add_lua_module(spec, key, file),
+        [file] if file.ends_with(".so") => add_library(spec, key, file),
+        files => add_c_sources_or_data(spec, key, files),
+    }
+}
 
+fn add_lua_module(spec: &mut Rockspec, key: &Key, file: &str) {
     let module = match key {
         Key::Name(name) => name.replace('/', "."),
         // In a list of files, the path of a file gives the name of its module.
@@ -154,6 +146,16 @@ fn add_library(spec: &mut Rockspec, key: &Key, file: &str) {
         .unwrap_or_default();
     let installed_path = format!("{folder}{}", path::file_name(file));
     spec.libraries.push((installed_path, file.to_owned()));
+}
+
+fn add_c_sources_or_data(spec: &mut Rockspec, key: &Key, files: &[&str]) {
+    if let Key::Name(name) = key
+        && files.iter().any(|file| file.ends_with(".c"))
+    {
+        spec.native = Some(name.clone());
+    }
+    spec.unnamed_files
+        .extend(files.iter().map(|file| (*file).to_owned()));
 }
 
 /// `kong.plugins.x.a` for `kong/plugins/x/a.lua` and `kong/plugins/x/a/init.lua`.

@@ -1,0 +1,139 @@
+//! Makes a package of the [`Sources`] that were read from a directory or archive (the *tree*).
+//!
+//! This step chooses the version, and the *extra modules*: Lua files outside the plugin's directory
+//! that are installed with it.
+
+use std::cmp::Ordering;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::version::compare;
+
+use super::{LoadedPackage, MAX_LEFT_OUT, Sources, VersionHints};
+use crate::error::{packing_error, quote_names};
+use crate::layout::{ChosenPlugin, ExtraModule, Outcome, RockspecVersion};
+use crate::options::LoadOptions;
+use crate::package::Package;
+use crate::{extras, naming};
+
+impl Sources {
+    /// Makes the package, without the modules that all Kongs of the options have. The version is
+    /// that of the options, else that of a rockspec that was given as the path, else the newer one
+    /// of handler and rockspec. Without any it is `0.0.0-<digest>`.
+    ///
+    /// # Errors
+    /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].
+    pub fn pack(self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
+        let ChosenPlugin {
+            plugin,
+            files,
+            origins,
+            mut extra_modules,
+            nearby_files,
+            rockspec,
+            version: rockspec_version,
+            ..
+        } = require_single_plugin(self.outcome)?;
+
+        // A copy of a module that Kong ships would shadow Kong's own, so it is left out.
+        if !options.allow_shadow {
+            extra_modules.retain(|module| !extras::is_in_every_kong(&module.path, &options.kongs));
+        }
+        let package = Package {
+            left_out: list_left_out(nearby_files, &extra_modules),
+            ..Package::new(plugin, files)?
+        };
+        // Reading the settings parses kctl.toml, and so rejects an invalid one.
+        package.nginx_settings()?;
+
+        let origins = extra_modules
+            .iter()
+            .map(|module| (module.path.clone(), module.tree_path.clone()))
+            .chain(origins)
+            .collect();
+        let mut package = add_extra_modules(package, extra_modules)?;
+
+        let source_version = choose_version(
+            naming::version_of_code(&package),
+            rockspec_version,
+            self.hints,
+        );
+        if let Some(version) = options.version.clone().or(source_version) {
+            package.version = version;
+        }
+
+        let (dependencies, warnings) = rockspec
+            .map(|spec| (spec.dependencies, spec.warnings))
+            .unwrap_or_default();
+        Ok(LoadedPackage {
+            package,
+            origins,
+            dependencies,
+            warnings,
+        })
+    }
+}
+
+/// The one plugin that was found, or the error that says why there is none.
+fn require_single_plugin(outcome: Outcome) -> Result<ChosenPlugin, Fault> {
+    match outcome {
+        Outcome::Plugin(chosen) => Ok(*chosen),
+        Outcome::Several(names) => {
+            let message = format!(
+                "it contains {} plugins: {}",
+                names.len(),
+                quote_names(&names)
+            );
+            Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
+        }
+        // Reading has already unpacked one inner archive.
+        Outcome::Inner { stem, .. } => {
+            let message = format!("{stem:?} is an archive in an archive in an archive");
+            Err(packing_error(Code::ARCHIVE_NESTED, message))
+        }
+    }
+}
+
+/// The first few files near the plugin that are not packed. The user gets a warning for them.
+fn list_left_out(nearby_files: Vec<String>, extra_modules: &[ExtraModule]) -> Vec<String> {
+    nearby_files
+        .into_iter()
+        .filter(|path| extra_modules.iter().all(|module| module.tree_path != *path))
+        .take(MAX_LEFT_OUT)
+        .collect()
+}
+
+fn add_extra_modules(package: Package, modules: Vec<ExtraModule>) -> Result<Package, Fault> {
+    if modules.is_empty() {
+        return Ok(package);
+    }
+    let files = modules
+        .into_iter()
+        .map(|module| (module.path, module.bytes));
+    package.with_extras(files.collect())
+}
+
+/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints.
+fn choose_version(
+    handler: Option<String>,
+    rockspec: Option<RockspecVersion>,
+    hints: VersionHints,
+) -> Option<String> {
+    match (hints, rockspec) {
+        (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
+        (VersionHints::ParentRockspec(parent_version), _) => Some(newer_of(handler, parent_version)),
+        (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(handler, rockspec.version)),
+        // This rockspec is only nearby, and may not be the plugin's.
+        (_, Some(rockspec)) => handler.or(Some(rockspec.version)),
+        (VersionHints::RockFileName(rock_version), None) => handler.or(Some(rock_version)),
+        (_, None) => handler,
+    }
+}
+
+/// If handler and rockspec differ, one of them was not updated, so the newer one counts.
+fn newer_of(handler: Option<String>, rockspec: String) -> String {
+    match handler {
+        Some(handler) if compare(&handler, &rockspec).is_some_and(Ordering::is_ge) => handler,
+        _ => rockspec,
+    }
+}

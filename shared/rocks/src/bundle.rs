@@ -1,4 +1,11 @@
 //! A bundle: a static rocks server and its lock in one tar, for machines without a network.
+//!
+//! ```text
+//! kctl.lock
+//! manifest, manifest-5.1, manifest-5.1.json
+//! a-1.0-1.src.rock
+//! manifests/USER/      copies of that user's rocks, with their own manifests
+//! ```
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write as _};
@@ -21,17 +28,7 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 /// None in practice: it writes to memory.
 pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     // LuaRocks looks for `USER/NAME` only in the directory of that user.
-    let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
-    for rock in &lock.rocks {
-        if let Some(user) = &rock.namespace
-            && let Some(bytes) = files.get(&rock.file)
-        {
-            namespaces
-                .entry(user)
-                .or_default()
-                .insert(rock.file.clone(), bytes.clone());
-        }
-    }
+    let namespaces = group_by_user(lock, &files);
     add_manifests(&mut files)?;
     for (user, mut user_files) in namespaces {
         add_manifests(&mut user_files)?;
@@ -56,6 +53,22 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     encoder.write_all(&tar)?;
     encoder.finish()
+}
+
+/// Copies the files of the rocks that the lock has as `USER/NAME`.
+fn group_by_user<'a>(lock: &'a Lock, files: &Files) -> BTreeMap<&'a str, Files> {
+    let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
+    for rock in &lock.rocks {
+        if let Some(user) = &rock.namespace
+            && let Some(bytes) = files.get(&rock.file)
+        {
+            namespaces
+                .entry(user)
+                .or_default()
+                .insert(rock.file.clone(), bytes.clone());
+        }
+    }
+    namespaces
 }
 
 fn add_manifests(files: &mut Files) -> io::Result<()> {
@@ -86,18 +99,22 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
 
     let mut files = Files::new();
     let result = read_entries(input.take(MAX_UNPACKED), &mut files);
-    // A plugin's repository may have a lock too, but no manifest.
+    if !files.contains_key(LOCK) {
+        return Ok(None);
+    }
     let has_manifest = MANIFESTS.iter().any(|name| files.contains_key(*name));
     let has_rock = files.keys().any(|name| name.ends_with(".rock"));
     match result {
-        Ok(()) => Ok((files.contains_key(LOCK) && has_manifest).then_some(files)),
-        // What was read before the error shows whether this is a damaged bundle or another file.
-        Err(error) if files.contains_key(LOCK) && has_rock => Err(error),
-        Err(_) => Ok(None),
+        // A plugin's repository may have a lock too, but no manifest.
+        Ok(()) if has_manifest => Ok(Some(files)),
+        // A lock and a rock came before the error, so this is a bundle, but a damaged one.
+        Err(error) if has_rock => Err(error),
+        _ => Ok(None),
     }
 }
 
-/// Keeps only files at the top with the names of a server, so no name can lead out of a directory.
+/// Keeps only the lock, manifests and rocks at the top of the tar. Their names have no `/`, so none
+/// can lead out of a directory.
 fn read_entries(input: impl Read, files: &mut Files) -> io::Result<()> {
     for entry in tar::Archive::new(input).entries()? {
         let mut entry = entry?;

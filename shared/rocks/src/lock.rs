@@ -81,7 +81,13 @@ impl LockedRock {
         full_name(self.namespace.as_deref(), &self.name)
     }
 
-    /// The files that can stand for the rock, each with its digest.
+    fn has_matching_file_name(&self) -> bool {
+        RockFile::parse(&self.file)
+            .is_some_and(|file| file.name == self.name && file.version == self.version)
+    }
+
+    /// The server's file and, if that is a rockspec, the source rock that kctl makes of it. Each
+    /// comes with its digest.
     pub fn files(&self) -> impl Iterator<Item = (RockFile, Digest)> {
         let mut files = Vec::new();
         if let Some(server_file) = RockFile::parse(&self.file) {
@@ -127,9 +133,7 @@ impl Lock {
 
         let mut names = BTreeSet::new();
         for rock in &lock.rocks {
-            if !RockFile::parse(&rock.file)
-                .is_some_and(|f| f.name == rock.name && f.version == rock.version)
-            {
+            if !rock.has_matching_file_name() {
                 return Err(format!(
                     "{:?} is not a file of {:?} {}",
                     rock.file, rock.name, rock.version

@@ -1,4 +1,10 @@
 //! The manifest of a rocks server: which files it has of which rock and version.
+//!
+//! ```text
+//! repository = {
+//!    ["lua-resty-http"] = { ["0.17.2-0"] = { { arch = "rockspec" }, { arch = "src" } } },
+//! }
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -110,8 +116,8 @@ impl Manifest {
     fn from_lua(bytes: &[u8]) -> Result<Self, String> {
         let mut manifest = Self::default();
         let globals = visit_strings(bytes, |keys, arch| {
-            // repository = { NAME = { VERSION = { { arch = "all" }, … } } }
-            if let ["repository", name, version, _, "arch"] = keys {
+            // `keys` is the path through the nested tables to one string.
+            if let ["repository", name, version, _index, "arch"] = keys {
                 manifest.insert(name, version, arch);
             }
         });
@@ -196,24 +202,11 @@ impl Manifest {
 
     /// Names that the user may have meant, the most likely first.
     pub fn suggest_names<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
-        fn strip_kong_prefix(name: &str) -> &str {
-            name.strip_prefix("kong-plugin-")
-                .or_else(|| name.strip_prefix("kong-"))
-                .unwrap_or(name)
-        }
-
         let wanted = strip_kong_prefix(wanted);
-        let max_typos = (wanted.len() / 4).clamp(1, 3);
-
-        // Sorted by typos; among equals, plugins come before other rocks.
         let mut ranking = BTreeSet::new();
-        for name in
-            names.filter(|name| strip_kong_prefix(name).len().abs_diff(wanted.len()) <= max_typos)
-        {
-            let typos = strsim::damerau_levenshtein(strip_kong_prefix(name), wanted);
-            if typos <= max_typos {
-                let is_other_rock = !name.starts_with("kong-plugin-");
-                ranking.insert((typos, is_other_rock, name));
+        for name in names {
+            if let Some(typos) = count_typos(strip_kong_prefix(name), wanted) {
+                ranking.insert((typos, RockKind::of(name), name));
             }
         }
         ranking
@@ -269,6 +262,39 @@ impl Manifest {
         }
         json!({"commands": {}, "modules": {}, "repository": repository})
     }
+}
+
+/// Among equally similar names, plugins are suggested first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RockKind {
+    Plugin,
+    Other,
+}
+
+impl RockKind {
+    fn of(name: &str) -> Self {
+        if name.starts_with("kong-plugin-") {
+            Self::Plugin
+        } else {
+            Self::Other
+        }
+    }
+}
+
+fn strip_kong_prefix(name: &str) -> &str {
+    name.strip_prefix("kong-plugin-")
+        .or_else(|| name.strip_prefix("kong-"))
+        .unwrap_or(name)
+}
+
+/// The edit distance of the names, or `None` if they differ too much for a suggestion.
+fn count_typos(name: &str, wanted: &str) -> Option<usize> {
+    let max_typos = (wanted.len() / 4).clamp(1, 3);
+    if name.len().abs_diff(wanted.len()) > max_typos {
+        return None;
+    }
+    let typos = strsim::damerau_levenshtein(name, wanted);
+    (typos <= max_typos).then_some(typos)
 }
 
 fn unzip(bytes: &[u8]) -> Result<Vec<u8>, String> {

@@ -24,7 +24,7 @@ const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lap
 pub struct KongRocks {
     /// `3.9.1`, `3.9`, `3.4.3.5-enterprise-edition`.
     pub version: String,
-    /// Name → version, as a node found them in Kong's tree. They replace those of kctl's table.
+    /// Name → version, as a node found them in Kong's LuaRocks tree. They override kctl's table.
     pub reported: BTreeMap<String, String>,
 }
 
@@ -79,6 +79,7 @@ impl KongRocks {
         );
         rocks.extend(look_up_rocks(OPENRESTY_TABLE, kong));
 
+        // A fork also satisfies a dependency on its original.
         for (fork, original) in FORKS {
             if let Some(version) = rocks.get(fork).cloned() {
                 rocks.insert(original.into(), version);
@@ -180,38 +181,34 @@ impl Provided {
         self.rocks.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Why a provided rock does not satisfy the requirement.
+    /// Why a provided rock does not satisfy the requirement. `None` if it does, or if the rock is
+    /// not provided.
     pub fn find_conflict(&self, requirement: &Requirement) -> Option<String> {
         let name = &requirement.name;
         let providers = self.providers(name);
+        let first_provider = providers.first()?;
 
-        // Only some Kongs have the rock.
-        if let (Some(kong_without_it), Some(provider)) =
-            (self.missing_from.get(name), providers.first())
-        {
+        if let Some(kong_without_it) = self.missing_from.get(name) {
             return Some(format!(
                 "{} has its own {name}, and {kong_without_it} has none",
-                provider.label
+                first_provider.label
             ));
         }
 
-        // The rock is that of another user.
         if let Some(user) = self.namespaces.get(name)
-            && let Some(provider) = providers.first()
-            && requirement
-                .namespace
-                .as_ref()
-                .is_some_and(|wanted| wanted != user)
+            && let Some(wanted_user) = &requirement.namespace
+            && wanted_user != user
         {
-            return Some(format!("{} has {user}/{name}", provider.label));
+            return Some(format!("{} has {user}/{name}", first_provider.label));
         }
 
-        // A provider has a version that the requirement excludes.
-        providers.iter().find_map(|Provider { label, version }| {
-            let version = version
-                .as_ref()
-                .filter(|version| !requirement.matches(version))?;
-            Some(format!("{label} has {name} {version}"))
-        })
+        for Provider { label, version } in providers {
+            if let Some(version) = version
+                && !requirement.matches(version)
+            {
+                return Some(format!("{label} has {name} {version}"));
+            }
+        }
+        None
     }
 }

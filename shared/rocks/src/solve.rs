@@ -91,8 +91,8 @@ pub struct Solution {
 /// # Errors
 /// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if
 /// one of them has no version.
-pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, NoSolution> {
-    let problem = Problem::new(roots, known);
+pub fn solve(roots: &[Root], knowledge: &Knowledge) -> Result<Step, NoSolution> {
+    let problem = Problem::new(roots, knowledge);
     match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), ROOT_RANK) {
         Ok(ranks) => Ok(Step::Done(problem.build_solution(ranks))),
         Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
@@ -122,25 +122,25 @@ enum CandidateState<'a> {
 /// The input of [`solve`] in PubGrub's terms.
 struct Problem<'a> {
     roots: &'a [Root],
-    known: &'a Knowledge,
+    knowledge: &'a Knowledge,
     candidates: BTreeMap<&'a str, Vec<Candidate<'a>>>,
 }
 
 impl<'a> Problem<'a> {
-    fn new(roots: &'a [Root], known: &'a Knowledge) -> Self {
+    fn new(roots: &'a [Root], knowledge: &'a Knowledge) -> Self {
         let mut candidates: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
-        for (rock, versions) in &known.versions {
+        // Rank `NAME` before `USER/NAME`, so that a requirement without a user prefers `NAME`.
+        let rocks = knowledge.versions.iter();
+        let without_user = rocks.clone().filter(|(rock, _)| !rock.contains('/'));
+        let with_user = rocks.filter(|(rock, _)| rock.contains('/'));
+        for (rock, versions) in without_user.chain(with_user) {
             let (_user, name) = split_name(rock);
             let of_name = candidates.entry(name).or_default();
             of_name.extend(versions.iter().map(|version| Candidate { rock, version }));
         }
-        // Rank `NAME` before `USER/NAME`, so that a requirement without a user prefers `NAME`.
-        for of_name in candidates.values_mut() {
-            of_name.sort_by_key(|candidate| candidate.rock.contains('/'));
-        }
         Self {
             roots,
-            known,
+            knowledge,
             candidates,
         }
     }
@@ -152,7 +152,7 @@ impl<'a> Problem<'a> {
 
     fn state_of(&self, candidate: Candidate<'_>) -> CandidateState<'a> {
         let key = (candidate.rock.to_owned(), candidate.version.clone());
-        match self.known.rocks.get(&key) {
+        match self.knowledge.rocks.get(&key) {
             None => CandidateState::NotFetched,
             Some(Err(reason)) => CandidateState::Unusable { reason },
             Some(Ok(requirements)) => CandidateState::Requires(requirements),
@@ -171,17 +171,23 @@ impl<'a> Problem<'a> {
     }
 
     /// Whether the solver may choose `version` for a requirement. A development version such as
-    /// `scm-1` must also be asked for: by this requirement, by the lock, or by a root.
+    /// `scm-1` must also be asked for.
     fn is_allowed(&self, requirement: &Requirement, version: &RockVersion) -> bool {
         if !requirement.matches(version) {
             return false;
         }
-        // `can_select` is like `matches`, but rejects development versions that were not asked for.
-        requirement.can_select(version)
-            || self.known.locked.contains(&requirement.name)
-            || self
-                .root_requirements()
-                .any(|root| root.name == requirement.name && root.can_select(version))
+        !version.is_development() || self.is_asked_for(requirement, version)
+    }
+
+    /// Whether the requirement itself, the lock or a root asks for this development version.
+    fn is_asked_for(&self, requirement: &Requirement, version: &RockVersion) -> bool {
+        let name = &requirement.name;
+        // `can_select` accepts a development version only if the constraints name one.
+        if requirement.can_select(version) || self.knowledge.locked.contains(name) {
+            return true;
+        }
+        self.root_requirements()
+            .any(|of_root| of_root.name == *name && of_root.can_select(version))
     }
 
     fn root_requirements(&self) -> impl Iterator<Item = &'a Requirement> {
@@ -194,7 +200,7 @@ impl<'a> Problem<'a> {
         &self,
         requirements: &[&Requirement],
     ) -> Option<BTreeMap<String, BTreeSet<usize>>> {
-        let provided = &self.known.provided;
+        let provided = &self.knowledge.provided;
         let mut allowed: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
         for requirement in requirements {
             // A provided rock offers no choice: its version either fits or does not.

@@ -75,17 +75,15 @@ impl RockVersion {
     }
 
     pub fn is_pre_release(&self) -> bool {
+        // Only the words of `PRE_RELEASES` have negative weights.
         self.parts.iter().any(|part| *part < 0.0)
     }
 
     /// LuaRocks' `<` and `>`: a missing part is 0, and revisions count only if both versions have
     /// one.
     pub fn compare(&self, other: &Self) -> Ordering {
-        let by_revision = self
-            .revision
-            .zip(other.revision)
-            .map_or(Ordering::Equal, |(a, b)| a.cmp(&b));
-        self.compare_parts(other).then(by_revision)
+        self.compare_parts(other)
+            .then(self.compare_revisions(other))
     }
 
     /// LuaRocks' `==`, for which `1.0` is not `1.0.0`.
@@ -101,11 +99,14 @@ impl RockVersion {
             .iter()
             .enumerate()
             .all(|(n, part)| *part == self.part(n));
-        has_parts
-            && prefix
-                .revision
-                .zip(self.revision)
-                .is_none_or(|(wanted, own)| wanted == own)
+        has_parts && self.compare_revisions(prefix).is_eq()
+    }
+
+    fn compare_revisions(&self, other: &Self) -> Ordering {
+        match (self.revision, other.revision) {
+            (Some(own), Some(other)) => own.cmp(&other),
+            _ => Ordering::Equal,
+        }
     }
 
     fn part(&self, n: usize) -> f64 {
@@ -136,7 +137,8 @@ fn split_revision(text: &str) -> (&str, Option<u64>) {
 /// Turns a version without its revision into floats. `1.0rc2` gives `[1, 0, -1000 + 2 / 100_000]`.
 fn parse_parts(mut rest: &str) -> Option<Vec<f64>> {
     let mut parts = Vec::new();
-    // A word does not end its part: the next number is added to it, and the next word replaces it.
+    // The weight of the last word, which forms one part with the number after it. Of two words in
+    // a row, only the second counts.
     let mut pending_weight = None;
     while let Some(first) = rest.chars().next() {
         // A token is a run of digits or a run of letters.

@@ -82,36 +82,35 @@ fn build_fault(reasons: &[&Reason]) -> Fault {
         0 => String::new(),
         more => format!("\n    and {more} more, with older versions"),
     };
+    let list = lines + &more;
 
-    let missing = || {
-        Fault::new(
-            Code::ROCK_NOT_FOUND,
-            format!("a dependency is missing:{lines}{more}"),
-        )
+    let Some(first) = reasons.first() else {
+        return missing_rock_fault(&list, None);
     };
-    match reasons.first() {
-        Some(Reason {
-            kind: ReasonKind::Conflict,
-            requirement,
-            ..
-        }) => {
-            let rock = &requirement.name;
-            let message = format!("the dependencies conflict:{lines}{more}");
-            Fault::new(Code::DEPENDENCY_CONFLICT, message).hint(format!(
-                "install another version of the plugin; \
-                 or, if the nodes have a {rock} that works for it, add --provided {rock}"
-            ))
-        }
-        Some(Reason {
-            kind:
-                ReasonKind::Missing {
-                    development_version: Some(version),
-                },
-            ..
-        }) => missing().hint(format!(
+    match &first.kind {
+        ReasonKind::Conflict => conflict_fault(&list, &first.requirement.name),
+        ReasonKind::Missing {
+            development_version,
+        } => missing_rock_fault(&list, development_version.as_deref()),
+    }
+}
+
+fn conflict_fault(reasons: &str, rock: &str) -> Fault {
+    let message = format!("the dependencies conflict:{reasons}");
+    Fault::new(Code::DEPENDENCY_CONFLICT, message).hint(format!(
+        "install another version of the plugin; \
+         or, if the nodes have a {rock} that works for it, add --provided {rock}"
+    ))
+}
+
+fn missing_rock_fault(reasons: &str, development_version: Option<&str>) -> Fault {
+    let message = format!("a dependency is missing:{reasons}");
+    let fault = Fault::new(Code::ROCK_NOT_FOUND, message);
+    match development_version {
+        Some(version) => fault.hint(format!(
             "kctl takes a development version only if you name it: add {version} after the plugin"
         )),
-        _ => missing().hint(
+        None => fault.hint(
             "add its server with another --rocks-server; \
              or, if the nodes have it, add --provided NAME",
         ),
@@ -122,7 +121,7 @@ fn build_fault(reasons: &[&Reason]) -> Fault {
 fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
     let mut rocks: BTreeMap<&str, Ranges<usize>> = BTreeMap::new();
     let mut todo = vec![proof];
-    let mut seen = BTreeSet::new();
+    let mut visited_ids = BTreeSet::new();
     while let Some(step) = todo.pop() {
         match step {
             // A leaf of the proof: these versions have a dependency, or are unusable.
@@ -134,13 +133,17 @@ fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
                     .and_modify(|all| *all = all.union(ranks))
                     .or_insert_with(|| ranks.clone());
             }
-            // A conclusion from two causes. It may occur several times, but is followed only once.
-            DerivationTree::Derived(derived)
-                if derived.shared_id.is_none_or(|id| seen.insert(id)) =>
-            {
-                todo.extend([&*derived.cause1, &*derived.cause2]);
+            DerivationTree::External(_) => {}
+            // A conclusion from two causes. It has a `shared_id` if it occurs several times.
+            DerivationTree::Derived(derived) => {
+                let is_first_visit = match derived.shared_id {
+                    Some(id) => visited_ids.insert(id),
+                    None => true,
+                };
+                if is_first_visit {
+                    todo.extend([&*derived.cause1, &*derived.cause2]);
+                }
             }
-            _ => {}
         }
     }
     rocks
@@ -194,8 +197,8 @@ impl<'a> Walk<'a> {
         let line = format!("{chain} needs {requirement}");
 
         // The nodes already have this rock, so only their version can conflict.
-        if problem.known.provided.has(requirement) {
-            if let Some(why) = problem.known.provided.find_conflict(requirement) {
+        if problem.knowledge.provided.has(requirement) {
+            if let Some(why) = problem.knowledge.provided.find_conflict(requirement) {
                 self.add_conflict(format!("{line}, but {why}"), requirement);
             }
             return;
@@ -299,7 +302,8 @@ fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str)
         format!("but only these are available: {}", versions.join(", "))
     };
 
-    // A version that matches but was not allowed is a development version.
+    // The solver allowed none of these versions. If one matches nevertheless, it is a development
+    // version such as `scm-1`, which the solver takes only on request.
     let development_version = candidates
         .iter()
         .find(|candidate| requirement.matches(candidate.version))

@@ -8,16 +8,18 @@
 mod disks;
 mod find;
 mod remedy;
+mod unmanaged;
 mod unseen;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
-use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
+use crate::proto::v1::{AttentionView, NodeView, StatusView};
 use crate::word_enum;
 
 pub use find::{find_member_problems, find_problems};
+pub use unmanaged::{UnmanagedPlugin, external_plugins, unmanaged_lua_plugins};
 pub use unseen::find_blind_spots;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
@@ -39,11 +41,24 @@ pub struct AttentionItem {
     pub remedy: Remedy,
 }
 
+/// The order in which problems are listed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// It comes first, because it blocks every fix.
+    DatabaseOutage,
+    Error,
+    Warning,
+}
+
 impl AttentionItem {
-    /// Sorts errors before warnings. A database outage comes first, because it blocks every fix.
-    fn sort_key(&self) -> impl Ord + use<> {
-        let is_outage = self.code == Code::DATABASE_UNREACHABLE;
-        (Reverse(is_outage), Reverse(self.is_error))
+    fn urgency(&self) -> Urgency {
+        if self.code == Code::DATABASE_UNREACHABLE {
+            Urgency::DatabaseOutage
+        } else if self.is_error {
+            Urgency::Error
+        } else {
+            Urgency::Warning
+        }
     }
 
     fn to_view(&self, nodes: Vec<&str>) -> AttentionView {
@@ -110,32 +125,47 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     // Add the nodes on which kctl cannot see the statuses of responses. `find_problems` omits them,
     // because Kong itself works and so `kctl doctor` must not count them.
     items.extend(view.nodes.iter().filter_map(unseen::find_unseen_statuses));
-    let node_code_pairs = items
+
+    let mut problems = merge_across_nodes(without_consequences(&items));
+    problems.sort_by_key(|problem| (problem.first_item.urgency(), Reverse(problem.nodes.len())));
+    problems
+        .into_iter()
+        .map(|problem| problem.first_item.to_view(problem.nodes))
+        .collect()
+}
+
+/// One problem, and all nodes that have it.
+struct MergedProblem<'a> {
+    first_item: &'a AttentionItem,
+    nodes: Vec<&'a str>,
+}
+
+/// Merges the items that describe the same problem, and keeps their order.
+fn merge_across_nodes(items: Vec<&AttentionItem>) -> Vec<MergedProblem<'_>> {
+    let mut problems: Vec<MergedProblem<'_>> = Vec::new();
+    let mut index_by_key = BTreeMap::new();
+    for item in items {
+        let key = (&item.code, &item.subject, &item.message, &item.remedy);
+        let index = *index_by_key.entry(key).or_insert_with(|| {
+            problems.push(MergedProblem {
+                first_item: item,
+                nodes: Vec::new(),
+            });
+            problems.len() - 1
+        });
+        problems[index].nodes.extend(item.node.as_deref());
+    }
+    problems
+}
+
+fn without_consequences(items: &[AttentionItem]) -> Vec<&AttentionItem> {
+    let node_code_pairs: BTreeSet<_> = items
         .iter()
         .map(|item| (item.node.as_deref(), &item.code))
         .collect();
-
-    // Each group has the first item with its problem, and the names of all nodes with it.
-    let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
-    let mut index_by_problem = BTreeMap::new();
-    for item in &items {
-        if is_consequence(item, &node_code_pairs) {
-            continue;
-        }
-        let problem = (&item.code, &item.subject, &item.message, &item.remedy);
-        let index = *index_by_problem.entry(problem).or_insert_with(|| {
-            groups.push((item, Vec::new()));
-            groups.len() - 1
-        });
-        let (_, nodes) = &mut groups[index];
-        nodes.extend(item.node.as_deref());
-    }
-
-    // Within one severity, problems of more nodes come first.
-    groups.sort_by_key(|(item, nodes)| (item.sort_key(), Reverse(nodes.len())));
-    groups
-        .into_iter()
-        .map(|(item, nodes)| item.to_view(nodes))
+    items
+        .iter()
+        .filter(|item| !is_consequence(item, &node_code_pairs))
         .collect()
 }
 
@@ -146,7 +176,7 @@ fn is_consequence(item: &AttentionItem, node_code_pairs: &BTreeSet<(Option<&str>
     })
 }
 
-/// How many items a list for people names. It counts the others.
+/// A message names at most this many items, and then says "and 2 more".
 pub const MAX_NAMED: usize = 3;
 
 /// Joins names as `a, b, c`, or as `a, b, c and 2 more`. Not for commands, which need every name.
@@ -168,61 +198,4 @@ pub fn would_restart(node: &NodeView) -> bool {
     node.conditions.iter().all(|condition| {
         condition.code != Code::IN_USE_NOT_ENABLED && condition.code != Code::RESTART_WOULD_FAIL
     })
-}
-
-/// A plugin that was installed on nodes without kctl.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnmanagedPlugin<'a> {
-    pub name: &'a str,
-    pub versions: BTreeSet<&'a str>,
-    pub nodes: Vec<&'a str>,
-    /// On how many of these nodes the running Kong has loaded it.
-    pub loaded: usize,
-}
-
-impl UnmanagedPlugin<'_> {
-    pub fn node_names(&self) -> String {
-        join_names(&self.nodes)
-    }
-
-    /// The command with which kctl adopts it.
-    pub fn adopt_command(&self) -> String {
-        format!(
-            "kctl node adopt {} {}",
-            self.nodes.first().unwrap_or(&"NODE"),
-            self.name
-        )
-    }
-}
-
-/// Lua plugins on the nodes that kctl does not manage, by name.
-pub fn unmanaged_lua_plugins(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
-    // Only a plugin that kctl has placed has a method.
-    collect_unmanaged(view, |found| found.method.is_empty() && !found.external)
-}
-
-/// Plugins that plugin servers run, by name. kctl cannot adopt them.
-pub fn external_plugins(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
-    collect_unmanaged(view, |found| found.external)
-}
-
-fn collect_unmanaged(
-    view: &StatusView,
-    is_wanted: fn(&FoundPluginView) -> bool,
-) -> Vec<UnmanagedPlugin<'_>> {
-    let mut by_name: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
-    for node in &view.nodes {
-        for found in node.found.iter().filter(|found| is_wanted(found)) {
-            let plugin = by_name.entry(&found.name).or_insert(UnmanagedPlugin {
-                name: &found.name,
-                ..UnmanagedPlugin::default()
-            });
-            if !found.version.is_empty() {
-                plugin.versions.insert(&found.version);
-            }
-            plugin.nodes.push(&node.id);
-            plugin.loaded += usize::from(found.loaded);
-        }
-    }
-    by_name.into_values().collect()
 }

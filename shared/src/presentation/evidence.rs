@@ -100,13 +100,7 @@ pub fn format_latency(ms: u64) -> String {
 /// The first line about an install or upgrade that has rolled back: what runs now, and what clients
 /// got meanwhile.
 pub fn describe_rollback(operation: &OperationView) -> Option<String> {
-    let is_unsuccessful = matches!(
-        Phase::parse(&operation.phase),
-        Some(Phase::Failed | Phase::Aborted)
-    );
-    let has_rolled_back = is_unsuccessful && is_fully_restored(operation);
-    if operation.kind == OperationKind::Remove || operation.is_rehearsal_only() || !has_rolled_back
-    {
+    if !is_rolled_back_release(operation) {
         return None;
     }
 
@@ -116,7 +110,8 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
         version => format!("the nodes run {plugin} {version}"),
     };
     let harm = if has_traffic_summary_of_rollback(operation) {
-        format!(" Meanwhile: {}.", operation.checked)
+        let traffic_summary = &operation.checked;
+        format!(" Meanwhile: {traffic_summary}.")
     } else {
         String::new()
     };
@@ -125,19 +120,25 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     ))
 }
 
+/// Whether the operation is an install or upgrade that has been rolled back completely.
+fn is_rolled_back_release(operation: &OperationView) -> bool {
+    if operation.kind == OperationKind::Remove || operation.is_rehearsal_only() {
+        return false;
+    }
+    let is_unsuccessful = operation.phase == Phase::Failed || operation.phase == Phase::Aborted;
+    is_unsuccessful && is_fully_restored(operation)
+}
+
 /// Whether `operation.checked`, its latest sentence about traffic, describes the harm until the
 /// rollback. Otherwise the sentence is left from an earlier wave.
 fn has_traffic_summary_of_rollback(operation: &OperationView) -> bool {
     if operation.checked.is_empty() {
         return false;
     }
-    match operation
-        .steps
-        .iter()
-        .rfind(|step| !step.checked.is_empty())
-    {
+    let last_with_sentence = operation.steps.iter().rfind(|step| !step.checked.is_empty());
+    match last_with_sentence {
         Some(step) => step.name == StepKind::Restore,
-        // Older members send the sentence only inside the step's summary.
+        // Older control planes send the sentence only inside the step's summary.
         None => older_releases::is_checked_from_rollback(operation),
     }
 }

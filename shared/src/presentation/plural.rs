@@ -14,17 +14,21 @@ pub fn count(number: impl Display, singular: &str) -> String {
 pub fn noun(number: impl Display, singular: &str) -> String {
     if is_one(number) {
         singular.to_owned()
-    } else if let Some(stem) = singular.strip_suffix('y')
+    } else {
+        add_s(singular)
+    }
+}
+
+/// Adds the ending of a plural noun or a singular verb: `nodes`, `copies`, `matches`.
+fn add_s(word: &str) -> String {
+    if let Some(stem) = word.strip_suffix('y')
         && !stem.ends_with(['a', 'e', 'o', 'u'])
     {
         format!("{stem}ies")
-    } else if ["s", "x", "ch", "sh"]
-        .iter()
-        .any(|end| singular.ends_with(end))
-    {
-        format!("{singular}es")
+    } else if ["s", "x", "ch", "sh"].iter().any(|end| word.ends_with(end)) {
+        format!("{word}es")
     } else {
-        format!("{singular}s")
+        format!("{word}s")
     }
 }
 
@@ -36,8 +40,7 @@ pub fn verb(number: impl Display, plural: &str) -> String {
         "were" => "was".to_owned(),
         "have" => "has".to_owned(),
         "do" | "go" => format!("{plural}es"),
-        // Regular verbs get the ending of a plural noun.
-        _ => noun(2, plural),
+        _ => add_s(plural),
     }
 }
 

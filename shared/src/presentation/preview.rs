@@ -59,32 +59,32 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
         return "check again that there is nothing to delete".to_owned();
     }
 
-    // kctl deletes neither what people declared in a file, nor what the ingress controller made.
-    let files_to_edit = list_files_to_edit(all_entities, lists_all_uses(preview));
-    let objects_to_delete = list_kubernetes_deletions(all_entities);
-    if !objects_to_delete.is_empty() {
-        return format!(
-            "wait until the ingress controller no longer configures it. \
-             Delete its objects:{INDENTED_LINE}{}",
-            [objects_to_delete, files_to_edit]
-                .concat()
-                .join(INDENTED_LINE)
-        );
-    }
-    if !files_to_edit.is_empty() {
-        return format!(
-            "wait until it is in no declarative configuration. Remove it from:{INDENTED_LINE}{}",
-            files_to_edit.join(INDENTED_LINE)
-        );
-    }
+    describe_deletion_by_user(all_entities, lists_all_uses(preview))
+        .unwrap_or_else(|| describe_deletion_by_kctl(preview))
+}
 
+/// kctl deletes neither what people wrote into a file, nor what the ingress controller made. This
+/// tells the user to delete such entities, if there are any.
+fn describe_deletion_by_user(entities: &[EntityView], is_complete: bool) -> Option<String> {
+    let files_to_edit = list_files_to_edit(entities, is_complete);
+    let objects_to_delete = list_kubernetes_deletions(entities);
+    let instruction = if !objects_to_delete.is_empty() {
+        "wait until the ingress controller no longer configures it. Delete its objects:"
+    } else if !files_to_edit.is_empty() {
+        "wait until it is in no declarative configuration. Remove it from:"
+    } else {
+        return None;
+    };
+    let lines = [objects_to_delete, files_to_edit]
+        .concat()
+        .join(INDENTED_LINE);
+    Some(format!("{instruction}{INDENTED_LINE}{lines}"))
+}
+
+fn describe_deletion_by_kctl(preview: &RemovePreview) -> String {
     let configs = plural::count(preview.references, "plugin configuration");
     let loss = describe_loss(preview);
-    if preview
-        .entities
-        .iter()
-        .any(|entity| !entity.declared_in.is_empty())
-    {
+    if preview.entities.iter().any(is_in_file) {
         format!("delete {configs} from the declarative files: {loss} it")
     } else {
         format!("delete {configs} in Kong (kept for undo): {loss} it")
@@ -95,15 +95,17 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
 /// them.
 fn deduplicate(full_preview: &RemovePreview) -> RemovePreview {
     let mut preview = full_preview.clone();
-    // The copies among the unlisted uses are unknown, so only the sum over the nodes is true.
+    // Copies can only be recognized in a complete list. Otherwise keep the total of all nodes.
     if !lists_all_uses(full_preview) {
         return preview;
     }
 
-    let mut seen = BTreeSet::new();
+    let mut distinct_uses = BTreeSet::new();
     preview.entities.retain(|entity| {
-        entity.declared_in.is_empty()
-            || seen.insert((entity.scope.clone(), entity.attached_to.clone()))
+        if !is_in_file(entity) {
+            return true;
+        }
+        distinct_uses.insert((entity.scope.clone(), entity.attached_to.clone()))
     });
     let dropped = full_preview.entities.len() - preview.entities.len();
     preview.references = preview
@@ -148,14 +150,24 @@ fn lists_all_uses(preview: &RemovePreview) -> bool {
     preview.references as usize <= preview.entities.len()
 }
 
+fn is_in_file(entity: &EntityView) -> bool {
+    !entity.declared_in.is_empty()
+}
+
+/// Whether a person wrote the entity into a file, and neither kctl nor the ingress controller.
+fn is_handwritten(entity: &EntityView) -> bool {
+    is_in_file(entity) && !entity.managed && !entity.from_ingress
+}
+
+fn is_global(entity: &EntityView) -> bool {
+    entity.attached_to.is_empty()
+}
+
 /// A line for each file with handwritten entries, as in "kong-1: /etc/kong/kong.yml (route r-7)".
 fn list_files_to_edit(entities: &[EntityView], is_complete: bool) -> Vec<String> {
     let mut uses_by_file = BTreeMap::<_, Vec<String>>::new();
-    for entity in entities
-        .iter()
-        .filter(|entity| !entity.declared_in.is_empty() && !entity.managed && !entity.from_ingress)
-    {
-        let what = if entity.attached_to.is_empty() {
+    for entity in entities.iter().filter(|entity| is_handwritten(entity)) {
+        let what = if is_global(entity) {
             "global".to_owned()
         } else {
             entity.attached_to.join(" with ")
@@ -188,7 +200,7 @@ fn describe_uses(preview: &RemovePreview) -> String {
     let named: Vec<String> = preview
         .entities
         .iter()
-        .filter(|entity| !entity.attached_to.is_empty())
+        .filter(|entity| !is_global(entity))
         .take(MAX_NAMED)
         .map(|entity| entity.attached_to.join(" with "))
         .collect();
@@ -208,10 +220,7 @@ fn describe_uses(preview: &RemovePreview) -> String {
 }
 
 fn count_global(entities: &[EntityView]) -> usize {
-    entities
-        .iter()
-        .filter(|entity| entity.attached_to.is_empty())
-        .count()
+    entities.iter().filter(|entity| is_global(entity)).count()
 }
 
 /// Says what loses the plugin, as in "2 routes lose".
@@ -229,17 +238,7 @@ fn describe_loss(preview: &RemovePreview) -> String {
 /// gives only their total.
 fn describe_scopes(preview: &RemovePreview) -> String {
     if !lists_all_uses(preview) {
-        let total = plural::count(preview.references, "configuration");
-        let is_per_node = preview
-            .entities
-            .iter()
-            .any(|entity| !entity.node.is_empty());
-        return if is_per_node {
-            let asked_nodes = &preview.asked;
-            format!("{total} on {asked_nodes}")
-        } else {
-            total
-        };
+        return describe_total(preview);
     }
 
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
@@ -256,13 +255,28 @@ fn describe_scopes(preview: &RemovePreview) -> String {
     }
 }
 
+/// Nodes without a database each count their own copy, so the total then names the nodes too.
+fn describe_total(preview: &RemovePreview) -> String {
+    let total = plural::count(preview.references, "configuration");
+    let is_per_node = preview
+        .entities
+        .iter()
+        .any(|entity| !entity.node.is_empty());
+    if is_per_node {
+        let asked_nodes = &preview.asked;
+        format!("{total} on {asked_nodes}")
+    } else {
+        total
+    }
+}
+
 fn describe_scope(scope: &str, count: u32) -> String {
     if scope == "global" {
         return "all requests (globally)".into();
     }
     let scope = scope.replace('_', " ");
     match scope.split_once('+') {
-        // "1 route with consumer".
+        // The scope `route+consumer` gives "1 route with consumer".
         Some((first, rest)) => format!(
             "{} with {}",
             plural::count(count, first),

@@ -63,16 +63,9 @@ impl<'a> Reach<'a> {
     }
 
     fn new(plugin: &'a PluginView, down_or_unknown: &[&NodeView]) -> Self {
-        // During an upgrade, the nodes with the other release run the plugin too.
-        let other_releases = plugin
-            .upgrade
-            .iter()
-            .filter(|release| release.digest != plugin.digest);
-        let running =
-            plugin.nodes_enabled + other_releases.map(|release| release.nodes).sum::<u32>();
         let mut reach = Self {
             plugin,
-            running,
+            running: count_proved_nodes(plugin),
             down: 0,
             unknown: 0,
         };
@@ -102,7 +95,7 @@ impl<'a> Reach<'a> {
         !self.is_missing_somewhere() && self.unknown == 0
     }
 
-    /// The plugin's stage, unless one of its nodes is down or does not report.
+    /// The plugin's stage, such as `Enabled`, unless one of its nodes is down or does not report.
     pub fn stage(&self) -> &'a str {
         if self.down > 0 {
             "degraded"
@@ -146,6 +139,16 @@ impl<'a> Reach<'a> {
     }
 }
 
+/// How many nodes have proved any release of the plugin. `nodes_enabled` counts only the release
+/// `plugin.digest`. During an upgrade, `plugin.upgrade` has the counts of the other releases too.
+fn count_proved_nodes(plugin: &PluginView) -> u32 {
+    let other_releases = plugin
+        .upgrade
+        .iter()
+        .filter(|release| release.digest != plugin.digest);
+    plugin.nodes_enabled + other_releases.map(|release| release.nodes).sum::<u32>()
+}
+
 /// Whether the node is being decommissioned, or is ephemeral and has gone.
 fn is_departing(node: &NodeView) -> bool {
     node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
@@ -162,11 +165,9 @@ fn is_counted_as_running(plugin: &PluginView, node: &NodeView) -> bool {
     node.plugins
         .iter()
         .filter(|on_node| on_node.name == plugin.name && on_node.stage == Stage::Enabled)
-        .any(|on_node| {
-            on_node.digest == plugin.digest
-                || plugin
-                    .upgrade
-                    .iter()
-                    .any(|release| release.digest == on_node.digest)
-        })
+        .any(|on_node| has_release(plugin, &on_node.digest))
+}
+
+fn has_release(plugin: &PluginView, digest: &str) -> bool {
+    plugin.digest == digest || plugin.upgrade.iter().any(|release| release.digest == digest)
 }

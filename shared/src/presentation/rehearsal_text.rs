@@ -92,10 +92,11 @@ pub fn advise_on_failures(operations: &[OperationView]) -> String {
     advise(failures.map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word)))
 }
 
-/// `words` has the [`accepting_word`] of each failure.
-fn advise(words: impl Iterator<Item = Option<&'static str>>) -> String {
-    // `--accept` helps only if it covers every failure.
-    let effects: Option<BTreeSet<_>> = words.collect();
+/// `accept_values` has an item for each failure: the value of `--accept` that allows it, or `None`
+/// if no value does.
+fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
+    // `--accept` helps only if it covers every failure, so a single `None` makes this `None`.
+    let effects: Option<BTreeSet<_>> = accept_values.collect();
     let how_to_proceed = match effects {
         Some(effects) => {
             format!(

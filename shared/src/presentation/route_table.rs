@@ -33,19 +33,11 @@ impl RouteTable {
         let Some(routes) = &operation.routes else {
             return Self::default();
         };
-        let has_times = routes
-            .listed
-            .iter()
-            .flat_map(|route| route.old.iter().chain(&route.new))
-            .any(|figures| figures.time_ms.is_some());
-        let [without_time @ .., _] = &COLUMNS;
-        let columns: &[&str] = if has_times { &COLUMNS } else { without_time };
+        let columns = choose_columns(routes);
 
         let mut rows = Vec::new();
-        if let Some(total) = &routes.total
-            && routes.count > 1
-            && !routes.listed.is_empty()
-        {
+        let needs_total = routes.count > 1 && !routes.listed.is_empty();
+        if needs_total && let Some(total) = &routes.total {
             let title = format!("all {} routes", routes.count);
             rows.push(build_row(title, total, columns));
         }
@@ -63,6 +55,17 @@ impl RouteTable {
             notes: list_notes(routes),
         }
     }
+}
+
+/// Leaves out the last column, "Time", if no route has a time.
+fn choose_columns(routes: &RoutesView) -> &'static [&'static str] {
+    let has_times = routes
+        .listed
+        .iter()
+        .flat_map(|route| route.old.iter().chain(&route.new))
+        .any(|figures| figures.time_ms.is_some());
+    let [without_time @ .., _] = &COLUMNS;
+    if has_times { &COLUMNS } else { without_time }
 }
 
 fn build_row(title: String, route: &RouteView, columns: &[&str]) -> RouteRow {
@@ -102,20 +105,7 @@ fn list_notes(routes: &RoutesView) -> Vec<String> {
         return vec![format!("no request seen on the plugin's {count}")];
     }
 
-    let mut unlisted = Vec::new();
-    if routes.omitted > 0 {
-        let count = plural::count(routes.omitted, "more route");
-        // `idle` counts the routes without requests. It is unknown if agents did not report on each
-        // route, and `omitted` is then only a lower bound.
-        unlisted.push(match routes.idle {
-            Some(_) => format!("{count} had requests"),
-            None => format!("at least {count} had requests"),
-        });
-    }
-    if let Some(idle @ 1..) = routes.idle {
-        unlisted.push(format!("{} had no request", plural::count(idle, "route")));
-    }
-
+    let unlisted = describe_unlisted(routes);
     let mut notes = Vec::new();
     if !unlisted.is_empty() {
         notes.push(unlisted.join("; "));
@@ -126,4 +116,20 @@ fn list_notes(routes: &RoutesView) -> Vec<String> {
         ));
     }
     notes
+}
+
+/// Counts the routes without a row: the `omitted` ones had requests, and the `idle` ones had none.
+fn describe_unlisted(routes: &RoutesView) -> Vec<String> {
+    // The number of idle routes is known only if the agents reported on every route.
+    let are_all_reported = routes.idle.is_some();
+    let mut clauses = Vec::new();
+    if routes.omitted > 0 {
+        let bound = if are_all_reported { "" } else { "at least " };
+        let count = plural::count(routes.omitted, "more route");
+        clauses.push(format!("{bound}{count} had requests"));
+    }
+    if let Some(idle @ 1..) = routes.idle {
+        clauses.push(format!("{} had no request", plural::count(idle, "route")));
+    }
+    clauses
 }

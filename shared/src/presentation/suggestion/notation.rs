@@ -130,9 +130,11 @@ fn cut_at_punctuation(text: &str) -> &str {
     let mut is_in_quotes = false;
     for (at, character) in text.char_indices() {
         let (command, rest) = text.split_at(at);
-        if character == '\'' {
+        match character {
+            '\'' if is_in_quotes => is_in_quotes = false,
             // Only a quote at the start of a word opens an argument; others may be apostrophes.
-            is_in_quotes = !is_in_quotes && command.ends_with(' ');
+            '\'' if command.ends_with(' ') => is_in_quotes = true,
+            _ => {}
         }
         // A line end closes the command even if a quote is still open.
         if is_in_quotes && character != '\n' {
@@ -156,7 +158,7 @@ fn cut_at_prose(command: &str) -> &str {
     for (at, _) in command.match_indices(' ') {
         let mut words = command[at + 1..].split(' ');
         let word = words.next().unwrap_or_default();
-        // A plugin may have such a word as its name.
+        // In `kctl plugin remove names --all-nodes`, the word `names` is a plugin, not prose.
         let precedes_target = matches!(
             words.next(),
             Some("--all-nodes" | "--node" | "--group" | "--local")

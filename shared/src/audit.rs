@@ -25,8 +25,9 @@ pub const GENESIS: Digest = Digest([0; 32]);
 pub struct Record {
     /// From 1, without gaps.
     pub seq: u64,
-    /// Log position of the change.
+    /// The index of the Raft log entry that made the change.
     pub index: u64,
+    /// Tells apart the commands that share this entry.
     pub offset: u32,
     pub at: Timestamp,
     /// The client as it identifies itself, `control-plane`, or `node/ID`.
@@ -95,39 +96,40 @@ impl Record {
 pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
     let mut previous_record: Option<&Record> = None;
     for record in records {
-        let broken = |why: &str| ChainBreak {
+        check_record(record, previous_record).map_err(|why| ChainBreak {
             seq: record.seq,
-            why: why.into(),
-        };
-        if record.compute_hash() != record.hash {
-            return Err(broken(
-                "it was changed: its content does not match its hash",
-            ));
-        }
-        match previous_record {
-            // The list may begin in the middle of the chain. Then its first link cannot be checked.
-            None if record.seq == 1 && record.previous != GENESIS => {
-                return Err(broken(
-                    "it is the first record but refers to an earlier one",
-                ));
-            }
-            Some(previous) if record.seq != previous.seq + 1 => {
-                return Err(broken(&format!(
-                    "it comes after record {}: records are missing or out of order",
-                    previous.seq
-                )));
-            }
-            Some(previous) if record.previous != previous.hash => {
-                return Err(broken(&format!(
-                    "its link does not match the hash of record {}",
-                    previous.seq
-                )));
-            }
-            _ => {}
-        }
+            why,
+        })?;
         previous_record = Some(record);
     }
     Ok(previous_record.map(|record| record.hash))
+}
+
+/// Checks a record's own hash, and its link to the record before it in the list.
+fn check_record(record: &Record, previous: Option<&Record>) -> Result<(), String> {
+    if record.compute_hash() != record.hash {
+        return Err("it was changed: its content does not match its hash".into());
+    }
+    let Some(previous) = previous else {
+        // The list may begin in the middle of the chain. Then its first link cannot be checked.
+        if record.seq == 1 && record.previous != GENESIS {
+            return Err("it is the first record but refers to an earlier one".into());
+        }
+        return Ok(());
+    };
+    if record.seq != previous.seq + 1 {
+        return Err(format!(
+            "it comes after record {}: records are missing or out of order",
+            previous.seq
+        ));
+    }
+    if record.previous != previous.hash {
+        return Err(format!(
+            "its link does not match the hash of record {}",
+            previous.seq
+        ));
+    }
+    Ok(())
 }
 
 impl From<&Record> for v1::AuditRecord {

@@ -85,12 +85,11 @@ fn quote(text: &str) -> String {
 }
 
 fn check_syntax(text: &str, what: &str, max: usize, extra_chars: &[u8]) -> Result<(), Fault> {
-    let is_valid = !text.is_empty()
-        && text.len() <= max
-        && text.as_bytes()[0].is_ascii_alphanumeric()
-        && text.bytes().all(|b| {
-            b.is_ascii_alphanumeric() || b == b'-' || b == b'_' || extra_chars.contains(&b)
-        });
+    let is_name_char =
+        |b: u8| b.is_ascii_alphanumeric() || b"-_".contains(&b) || extra_chars.contains(&b);
+    let is_valid = text.len() <= max
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.bytes().all(is_name_char);
     if is_valid {
         return Ok(());
     }
@@ -197,8 +196,8 @@ impl PluginName {
         Ok(Self(text.into()))
     }
 
-    /// Also accepts the name of a bundled plugin. It is only for sources that get another name
-    /// before they become a release.
+    /// Parses the name that a plugin has in its sources, when kctl will rename it while packing.
+    /// Unlike [`Self::parse`], this accepts the name of a bundled plugin, as a fork of one has it.
     ///
     /// # Errors
     /// `NAME_INVALID`, `NAME_RESERVED`.

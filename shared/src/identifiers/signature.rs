@@ -88,33 +88,50 @@ pub fn check<'a>(
     }
     let text = statement(plugin, digest);
 
-    // The most specific reason wins: a wrong signature, then an unknown key, then no signature.
-    let mut rejection = Fault::new(
-        Code::SIGNATURE_MISSING,
-        format!("{plugin} ({digest}) is not signed, but only signed plugins may be used here"),
-    );
+    let mut rejection = Rejection::Unsigned;
     for signature in signatures {
         let signature = parse_signature(signature)?;
         for key in keys {
             let key = PublicKey::from_base64(key)
                 .map_err(|e| Fault::new(Code::SIGNATURE_KEY_INVALID, e.to_string()))?;
             let allow_legacy = false;
-            match key.verify(text.as_bytes(), &signature, allow_legacy) {
+            let reason = match key.verify(text.as_bytes(), &signature, allow_legacy) {
                 Ok(()) => return Ok(()),
-                Err(Error::UnexpectedKeyId) if rejection.code != Code::SIGNATURE_INVALID => {
-                    let message =
-                        format!("{plugin} is signed with a key that is not accepted here");
-                    rejection = Fault::new(Code::SIGNATURE_KEY_UNKNOWN, message);
-                }
-                Err(Error::UnexpectedKeyId) => {}
-                Err(_) => {
-                    let message = format!(
-                        "the signature of {plugin} was made for other files or another plugin"
-                    );
-                    rejection = Fault::new(Code::SIGNATURE_INVALID, message);
-                }
-            }
+                Err(Error::UnexpectedKeyId) => Rejection::UnknownKey,
+                Err(_) => Rejection::WrongSignature,
+            };
+            rejection = rejection.max(reason);
         }
     }
-    Err(rejection.hint("sign it, then install it again: kctl plugin sign PATH --key FILE"))
+    Err(rejection.into_fault(plugin, digest))
+}
+
+/// Why no key accepts a release. A later variant is more specific, and wins over an earlier one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rejection {
+    Unsigned,
+    UnknownKey,
+    WrongSignature,
+}
+
+impl Rejection {
+    fn into_fault(self, plugin: &PluginName, digest: &Digest) -> Fault {
+        let fault = match self {
+            Self::Unsigned => Fault::new(
+                Code::SIGNATURE_MISSING,
+                format!(
+                    "{plugin} ({digest}) is not signed, but only signed plugins may be used here"
+                ),
+            ),
+            Self::UnknownKey => Fault::new(
+                Code::SIGNATURE_KEY_UNKNOWN,
+                format!("{plugin} is signed with a key that is not accepted here"),
+            ),
+            Self::WrongSignature => Fault::new(
+                Code::SIGNATURE_INVALID,
+                format!("the signature of {plugin} was made for other files or another plugin"),
+            ),
+        };
+        fault.hint("sign it, then install it again: kctl plugin sign PATH --key FILE")
+    }
 }

@@ -3,12 +3,23 @@
 //! Reading is strict: a message that gives no valid domain value is an error of the sender
 //! (`BAD_MESSAGE`).
 //!
-//! The macros of [`wire`] generate both directions:
+//! The macros of [`wire`] generate both directions. `message!` converts a struct and the protobuf
+//! message of the same name:
 //!
-//! - `message!` converts a struct and the protobuf message of the same name. It lists the fields
-//!   that both have. `to_wire` then fills the message's other fields, and `from_wire` the struct's.
-//! - `entry!` lets a repeated message stand for a map. It names the key field and the value field;
-//!   `..` means that the rest of the message is the value.
+//! ```text
+//! message! {
+//!     Name { a, b }                 fields that both have, converted by their own `Wire`
+//!     to_wire(value) { c: … }       the other fields of the message
+//!     from_wire(proto) { d: … }     the other fields of the struct
+//! }
+//! ```
+//!
+//! A map travels as a repeated message, and `entry!` says how one message holds key and value:
+//!
+//! ```text
+//! entry!(Name { k: K, v: V })       the field `k` is the key, and `v` is the value
+//! entry!(Name { k: K, .. })         the other fields are the value, a struct `Name`
+//! ```
 
 mod rehearsal;
 mod routes;
@@ -39,8 +50,9 @@ fn bad_message(what: &str, why: impl std::fmt::Display) -> Fault {
         .hint("check that agent and control plane are of versions that fit")
 }
 
-fn parse_method(name: &str, place: &str, make: bool) -> Result<Method, Fault> {
-    Method::parse(name, place, make).map_err(|e| bad_message("method", e.message))
+/// Reads an install method, which a message has in the fields `method`, `place` and `make`.
+fn parse_method(name: &str, directory: &str, uses_make: bool) -> Result<Method, Fault> {
+    Method::parse(name, directory, uses_make).map_err(|e| bad_message("method", e.message))
 }
 
 fn parse_runtime(name: &str) -> Result<Runtime, Fault> {
@@ -169,6 +181,7 @@ message! {
     from_wire(proto) {}
 }
 
+// Like `entry!`, but reading also validates the spec.
 impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     fn join(plugin: &PluginName, spec: &PluginSpec) -> Self {
         Self {
@@ -180,10 +193,9 @@ impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     fn split(mut self) -> Result<(PluginName, PluginSpec), Fault> {
         let name = std::mem::take(&mut self.plugin);
         let spec = PluginSpec::from_wire(self)?;
-        if spec
-            .enabled
-            .as_ref()
-            .is_some_and(|enabled| !spec.staged.contains(enabled))
+        // Kong can only load a release whose files are on the node (*staged*).
+        if let Some(release) = &spec.enabled
+            && !spec.staged.contains(release)
         {
             return Err(bad_message(
                 "spec",

@@ -1,6 +1,6 @@
-//! Polling: look at something again and again, until it is ready or the time is up.
+//! Polling: check something again and again, until it is ready or the time is up.
 //!
-//! `until` serves a plain condition. A look that awaits, fails or prints keeps its own loop, and
+//! `until` serves a plain condition. A check that awaits, fails or prints needs its own loop, which
 //! ends each round with `pause`:
 //!
 //! ```text
@@ -10,8 +10,8 @@
 //! }
 //! ```
 //!
-//! A look follows every pause, so a process that was suspended looks once more before it gives up.
-//! The time limit never interrupts a look. If a look can hang, use `tokio::time::timeout`.
+//! A check follows every pause, so a suspended process checks once more before it gives up. The
+//! time limit never interrupts a check. If a check can hang, use `tokio::time::timeout`.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Poller {
         Self { deadline, ..self }
     }
 
-    /// Sleeps until the next look.
+    /// Sleeps until the next check.
     ///
     /// # Errors
     /// At once, when the time is up.
@@ -97,7 +97,7 @@ impl BlockingPoller {
         Self { deadline, ..self }
     }
 
-    /// Sleeps until the next look.
+    /// Sleeps until the next check.
     ///
     /// # Errors
     /// At once, when the time is up.

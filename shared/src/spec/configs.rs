@@ -78,8 +78,8 @@ pub struct ConfigReport {
     pub lacking: BTreeMap<String, String>,
 }
 
-/// The plugins whose operations wait only for their configurations, each with the release that it
-/// had before.
+/// The plugins whose operation, such as an upgrade, has only their configurations left to wait for.
+/// Maps each plugin's name to the digest of the release that it had before.
 pub type Finishing = BTreeMap<String, Digest>;
 
 /// Configured values that no longer take effect on a node, because the plugin's new release
@@ -145,36 +145,46 @@ impl ConfigReport {
     /// What a person should know about `task`: configurations that Kong rejected, and changes that
     /// others made.
     pub fn conditions(&self, task: &ConfigTask) -> Vec<Failure> {
-        let mut conditions = Vec::new();
-        if let Some((_, failure)) = self.refused.first_key_value() {
-            let message = format!(
-                "Kong lacks {} of the plugin configurations: {}",
-                self.refused.len(),
-                failure.message
-            );
-            conditions.push(Failure::new(failure.code.clone(), message));
-        }
+        let problems = [
+            self.find_rejection(),
+            self.find_file_error(task),
+            self.find_drift(task),
+        ];
+        problems.into_iter().flatten().collect()
+    }
 
-        // While the revision is being written, users already see this as the reason for the wait.
-        if !task.write
-            && let Some(failure) = &self.waiting
-            && is_declarative_file_error(&failure.code)
-        {
-            conditions.push(failure.clone());
-        }
+    fn find_rejection(&self) -> Option<Failure> {
+        let (_, first_failure) = self.refused.first_key_value()?;
+        let message = format!(
+            "Kong lacks {} of the plugin configurations: {}",
+            self.refused.len(),
+            first_failure.message
+        );
+        Some(Failure::new(first_failure.code.clone(), message))
+    }
 
-        // A difference is drift if it is neither rejected, nor about to be written or restored.
-        let drift_count = (self.differing as usize).saturating_sub(self.refused.len());
+    fn find_file_error(&self, task: &ConfigTask) -> Option<Failure> {
+        // While the revision is being written, users already see why the agent waits.
+        if task.write {
+            return None;
+        }
+        let failure = self.waiting.as_ref()?;
+        is_declarative_file_error(&failure.code).then(|| failure.clone())
+    }
+
+    /// A difference is drift if it is neither rejected, nor about to be written or healed.
+    fn find_drift(&self, task: &ConfigTask) -> Option<Failure> {
+        let are_all_rejected = self.differing as usize <= self.refused.len();
         let will_be_written = self.pending > 0 || task.heal;
-        if drift_count > 0 && !will_be_written {
-            let message = format!(
-                "plugin configurations were changed without kctl since revision {}: {}",
-                self.revision,
-                self.first.join("; ")
-            );
-            conditions.push(Failure::new(Code::CONFIG_DRIFT, message));
+        if are_all_rejected || will_be_written {
+            return None;
         }
-        conditions
+        let message = format!(
+            "plugin configurations were changed without kctl since revision {}: {}",
+            self.revision,
+            self.first.join("; ")
+        );
+        Some(Failure::new(Code::CONFIG_DRIFT, message))
     }
 
     /// Whether Kong has every configuration, except those that it rejected.

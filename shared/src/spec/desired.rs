@@ -8,7 +8,8 @@
 //! grant therefore reaches the agent even if it is not hashed.
 //!
 //! An agent's feature [`Level`] says which fields its version knows. An *entity* is a plugin
-//! configuration in Kong.
+//! configuration in Kong. A *preflight* tests a release before the running Kong gets it. It may
+//! include a *rehearsal*, which sends the same requests through the old and the new release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ pub struct NodeSpec {
     pub plugins: BTreeMap<PluginName, PluginSpec>,
     /// Work on a plugin's entities in Kong, if this node does it for its group.
     pub task: Option<EntityTask>,
-    /// Set while the node is held.
+    /// Set while a person blocks changes to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldSpec>,
     /// Work on the configurations that kctl manages.
@@ -163,16 +164,7 @@ impl NodeSpec {
             // These agents do not know `runtime`, so present every release as Lua. An agent then
             // rejects only the artifact of a release in Go, and follows the rest of the spec.
             for plugin in self.plugins.values_mut() {
-                let as_lua = |release| ReleaseRef {
-                    runtime: Runtime::Lua,
-                    ..release
-                };
-                plugin.enabled = plugin.enabled.take().map(as_lua);
-                plugin.preflight = plugin.preflight.take().map(as_lua);
-                plugin.staged = std::mem::take(&mut plugin.staged)
-                    .into_iter()
-                    .map(as_lua)
-                    .collect();
+                plugin.mark_releases_as_lua();
             }
         }
         self
@@ -229,6 +221,21 @@ pub struct PluginSpec {
     /// The preflight does not check the plugin's configurations in Kong against the new release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force_config: bool,
+}
+
+impl PluginSpec {
+    fn mark_releases_as_lua(&mut self) {
+        let as_lua = |release| ReleaseRef {
+            runtime: Runtime::Lua,
+            ..release
+        };
+        self.enabled = self.enabled.take().map(as_lua);
+        self.preflight = self.preflight.take().map(as_lua);
+        self.staged = std::mem::take(&mut self.staged)
+            .into_iter()
+            .map(as_lua)
+            .collect();
+    }
 }
 
 /// Work on Kong's plugin entities for one node of a group: delete or re-create the listed ids, then

@@ -83,39 +83,9 @@ impl NginxSetting {
     /// `NGINX_INVALID` if Kong does not inject this directive, or if the value holds several
     /// directives or would end its line.
     pub fn new(key: &str, value: &str) -> Result<Self, Fault> {
-        let is_key_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-        let (block, directive) = split_key(key).unwrap_or_default();
-        let is_valid_key = BLOCKS.contains(&block)
-            && !directive.is_empty()
-            && key.chars().all(is_key_char)
-            && key.len() <= MAX_TEXT;
-        if !is_valid_key {
-            return Err(invalid(format!(
-                "{key:?} is not nginx_<block>_<directive> with one of Kong's blocks: {}",
-                BLOCKS.join(", ")
-            )));
-        }
-        if RESERVED_DIRECTIVES.contains(&directive) && matches!(block, "main" | "http" | "stream") {
-            return Err(invalid(format!(
-                "only the node's owner can set {key}, not a plugin"
-            )));
-        }
-
+        check_key(key)?;
         let value = normalize_spaces(value);
-        if value.is_empty() || value.len() > MAX_TEXT {
-            return Err(invalid(format!(
-                "the value of {key} must have 1 to {MAX_TEXT} bytes"
-            )));
-        }
-        if !value
-            .chars()
-            .all(|c| (c.is_ascii_graphic() || c == ' ') && !";{}#\\".contains(c))
-        {
-            return Err(invalid(format!(
-                "the value of {key} must be one directive in plain ASCII, \
-                 without ; {{ }} # and \\; give others separately"
-            )));
-        }
+        check_value(key, &value)?;
         Ok(Self {
             key: key.to_owned(),
             value,
@@ -134,9 +104,14 @@ impl NginxSetting {
 
     /// Whether nginx cannot have both: the same directive with different values.
     pub fn contradicts(&self, other: &Self) -> bool {
-        self.key == other.key
-            && self.value != other.value
-            && (!self.is_repeatable() || self.first_word() == other.first_word())
+        if self.key != other.key || self.value == other.value {
+            return false;
+        }
+        // `lua_shared_dict a 1m` can stand beside `b 1m`, but not beside `a 2m`.
+        if self.is_repeatable() {
+            return self.first_word() == other.first_word();
+        }
+        true
     }
 
     fn first_word(&self) -> &str {
@@ -156,6 +131,42 @@ impl fmt::Display for NginxSetting {
     }
 }
 
+fn check_key(key: &str) -> Result<(), Fault> {
+    let is_key_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    let is_plain = key.chars().all(is_key_char) && key.len() <= MAX_TEXT;
+    let (block, directive) = split_key(key).unwrap_or_default();
+    let has_both_parts = BLOCKS.contains(&block) && !directive.is_empty();
+    if !is_plain || !has_both_parts {
+        return Err(invalid(format!(
+            "{key:?} is not nginx_<block>_<directive> with one of Kong's blocks: {}",
+            BLOCKS.join(", ")
+        )));
+    }
+    if RESERVED_DIRECTIVES.contains(&directive) && matches!(block, "main" | "http" | "stream") {
+        return Err(invalid(format!(
+            "only the node's owner can set {key}, not a plugin"
+        )));
+    }
+    Ok(())
+}
+
+fn check_value(key: &str, value: &str) -> Result<(), Fault> {
+    if value.is_empty() || value.len() > MAX_TEXT {
+        return Err(invalid(format!(
+            "the value of {key} must have 1 to {MAX_TEXT} bytes"
+        )));
+    }
+    let is_printable = value.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+    let has_nginx_syntax = value.contains([';', '{', '}', '#', '\\']);
+    if !is_printable || has_nginx_syntax {
+        return Err(invalid(format!(
+            "the value of {key} must be one directive in plain ASCII, \
+             without ; {{ }} # and \\; give others separately"
+        )));
+    }
+    Ok(())
+}
+
 /// Two settings of a list that contradict each other.
 pub fn find_contradiction<'a>(
     settings: impl IntoIterator<Item = &'a NginxSetting> + Clone,
@@ -172,6 +183,12 @@ pub fn find_contradiction<'a>(
 
 /// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are
 /// not for nginx.
+///
+/// ```text
+/// nginx_http_lua_shared_dict = a 1m; gzip on
+///   → nginx_http_lua_shared_dict = a 1m
+///   → nginx_http_gzip = on
+/// ```
 pub fn split_settings(key: &str, value: &str) -> BTreeSet<NginxSetting> {
     let Some((block, _)) = split_key(key).filter(|(block, _)| BLOCKS.contains(block)) else {
         return BTreeSet::new();
@@ -183,12 +200,11 @@ pub fn split_settings(key: &str, value: &str) -> BTreeSet<NginxSetting> {
             continue;
         }
         // The key names the first directive. Each later part begins with its own directive.
-        let (key, value) = match (index, part.split_once(' ')) {
-            (0, _) => (key.to_owned(), part),
-            (_, Some((directive, value))) => {
-                (format!("nginx_{block}_{directive}"), value.to_owned())
-            }
-            (_, None) => (format!("nginx_{block}_{part}"), String::new()),
+        let (key, value) = if index == 0 {
+            (key.to_owned(), part)
+        } else {
+            let (directive, value) = part.split_once(' ').unwrap_or((part.as_str(), ""));
+            (format!("nginx_{block}_{directive}"), value.to_owned())
         };
         settings.insert(NginxSetting { key, value });
     }

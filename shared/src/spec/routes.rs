@@ -1,7 +1,8 @@
 //! Traffic by route. A plugin often runs for a small part of a node's requests, so harm on its
 //! routes hardly shows in the node's [`crate::timeline`].
 //!
-//! 1. The agent always counts answers by route, in a [`RouteLedger`]. So each route has a past.
+//! 1. The agent always counts Kong's responses (*answers*) by route, in a [`RouteLedger`]. So
+//!    each route has a baseline when a rollout (a *change*) begins.
 //! 2. During a change, the leader names the routes that it affects, in a [`RouteSelector`].
 //! 3. The agent looks them up in Kong, which gives a [`RouteSet`], and reports their figures as
 //!    [`WatchedRoutes`].

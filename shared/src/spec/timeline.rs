@@ -8,11 +8,14 @@
 //! A slice stores only its length. Readers query a [`History`], which puts the slices on the
 //! reader's own clock.
 
+mod memory;
+
 use std::iter::Sum;
 use std::ops::{AddAssign, Range};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::memory::MemoryGrowth;
 use crate::time::Timestamp;
 
 /// The length of the newest slices, in milliseconds.
@@ -26,11 +29,6 @@ const EXACT_RELOADS: usize = 6;
 /// The length of the period just before a change, in milliseconds. Errors that had already begun in
 /// this period are not blamed on the change.
 pub const JUST_BEFORE_MS: u64 = 3_000;
-
-/// Workers that grow by less than these bytes, or by less than a quarter, are only warming up.
-const MIN_GROWTH_BYTES: u64 = 64 << 20;
-/// Memory is compared over these milliseconds, and over the whole time since the last reload.
-const GROWTH_WINDOWS_MS: [u64; 3] = [60_000, 600_000, u64::MAX];
 
 /// What happened in a stretch of time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,33 +177,18 @@ impl Timeline {
         self.slices.drain(..excess);
     }
 
-    /// Walks from the newest slice to the oldest, and merges neighbours that are short for their
-    /// age.
+    /// Walks from the newest slice to the oldest, and merges each into the one before it if their
+    /// age allows that.
     fn merge_aged_slices(&mut self) {
-        // How long ago the slice `newer` ended.
-        let mut age_ms = 0;
-        let mut reloads_seen = 0;
-        // Slices younger than this keep their full resolution.
-        let mut full_resolution_age_ms = 0;
-
+        let mut walk = MergeWalk::default();
         for index in (1..self.slices.len()).rev() {
             let newer = self.slices[index];
-            reloads_seen += usize::from(newer.is_reload);
-            let begins_recent_reload = newer.is_reload && reloads_seen <= EXACT_RELOADS;
-            let merged_ms = self.slices[index - 1].counts.ms + newer.counts.ms;
-            let max_ms = max_slice_ms(age_ms, full_resolution_age_ms);
-            if merged_ms <= max_ms && !begins_recent_reload {
-                // The merged slice is the next `newer`, and still ends at `age_ms`.
+            let older = &mut self.slices[index - 1];
+            if walk.may_merge(older, &newer) {
+                older.absorb(newer);
                 self.slices.remove(index);
-                self.slices[index - 1].absorb(newer);
-                continue;
-            }
-
-            age_ms += newer.counts.ms;
-            let begins_latest_reload = newer.is_reload && reloads_seen == 1;
-            if begins_latest_reload {
-                // Keep the seconds before it exact, to show which errors had already begun.
-                full_resolution_age_ms = age_ms + JUST_BEFORE_MS;
+            } else {
+                walk.step_over(&newer);
             }
         }
     }
@@ -219,12 +202,39 @@ impl Timeline {
     }
 }
 
-/// How long a slice that ended `age_ms` ago may become by merging.
-fn max_slice_ms(age_ms: u64, full_resolution_age_ms: u64) -> u64 {
-    if age_ms < full_resolution_age_ms {
-        SLICE_MS
-    } else {
-        SLICE_MS.max(age_ms / AGE_PER_LENGTH)
+/// How far a walk from the newest slice into the past has come.
+#[derive(Default)]
+struct MergeWalk {
+    /// How long ago the current slice ended.
+    age_ms: u64,
+    reloads_passed: usize,
+    /// How long ago the latest reload happened, once the walk has passed it.
+    latest_reload_age_ms: Option<u64>,
+}
+
+impl MergeWalk {
+    fn may_merge(&self, older: &Slice, newer: &Slice) -> bool {
+        // Merging would lose the time of the reload between the two.
+        if newer.is_reload && self.reloads_passed < EXACT_RELOADS {
+            return false;
+        }
+        older.counts.ms + newer.counts.ms <= self.max_slice_ms()
+    }
+
+    fn max_slice_ms(&self) -> u64 {
+        match self.latest_reload_age_ms {
+            // The seconds just before that reload stay exact, to show which errors had begun.
+            Some(reload_age_ms) if self.age_ms < reload_age_ms + JUST_BEFORE_MS => SLICE_MS,
+            _ => SLICE_MS.max(self.age_ms / AGE_PER_LENGTH),
+        }
+    }
+
+    fn step_over(&mut self, slice: &Slice) {
+        self.age_ms += slice.counts.ms;
+        if slice.is_reload {
+            self.reloads_passed += 1;
+            self.latest_reload_age_ms.get_or_insert(self.age_ms);
+        }
     }
 }
 
@@ -233,15 +243,6 @@ fn max_slice_ms(age_ms: u64, full_resolution_age_ms: u64) -> u64 {
 pub struct History<'a> {
     slices: &'a [Slice],
     pub until: Timestamp,
-}
-
-/// Memory of workers that keeps growing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryGrowth {
-    /// In bytes.
-    pub from: u64,
-    pub to: u64,
-    pub ms: u64,
 }
 
 impl<'a> History<'a> {
@@ -307,62 +308,6 @@ impl<'a> History<'a> {
             .filter(|(_, slice)| slice.is_reload)
             .map(|(span, _)| span.start)
     }
-
-    /// Looks for a memory leak in the nginx workers that serve requests now. Returns their growth
-    /// in the shortest of [`GROWTH_WINDOWS_MS`] that shows one.
-    pub fn find_memory_growth(self) -> Option<MemoryGrowth> {
-        let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
-        let workers_started = self.reloads().next().or(oldest_sample)?;
-        GROWTH_WINDOWS_MS
-            .into_iter()
-            .find_map(|window_ms| self.growth_within(window_ms, workers_started))
-    }
-
-    /// Returns the growth in the last `window_ms`, if it is large, steady, and more than a warm-up.
-    fn growth_within(self, window_ms: u64, workers_started: Timestamp) -> Option<MemoryGrowth> {
-        let ms = self.until.since(workers_started).min(window_ms);
-        let third_ms = ms / 3;
-        let from = self.memory_ago(3 * third_ms, workers_started)?;
-        let after_one_third = self.memory_ago(2 * third_ms, workers_started)?;
-        let after_two_thirds = self.memory_ago(third_ms, workers_started)?;
-        let to = self.memory_ago(0, workers_started)?;
-
-        let increase = to.saturating_sub(from);
-        let is_large = increase >= MIN_GROWTH_BYTES.max(from / 4);
-
-        // A leak rises in every third of the window, whereas a cache levels off once it is full.
-        let min_step = increase / 8;
-        let is_steady = after_one_third > from + min_step
-            && after_two_thirds > after_one_third + min_step
-            && to > after_two_thirds + min_step;
-
-        // After a reload, new workers normally grow to the size of the former ones. Growth counts
-        // only if they clearly exceed that size, or have gained more than that size.
-        let former_memory = self
-            .memory_samples()
-            .find(|(span, _)| span.end <= workers_started)
-            .map_or(0, |(_, memory)| memory);
-        let is_beyond_warm_up =
-            to > former_memory + MIN_GROWTH_BYTES / 2 || increase > former_memory;
-
-        (is_large && is_steady && is_beyond_warm_up).then_some(MemoryGrowth { from, to, ms })
-    }
-
-    /// The oldest memory sample of the serving workers that is at most `ms` old.
-    fn memory_ago(self, ms: u64, workers_started: Timestamp) -> Option<u64> {
-        let time = self.until.minus_ms(ms);
-        self.memory_samples()
-            .take_while(|(span, _)| span.end >= time && span.start >= workers_started)
-            .last()
-            .map(|(_, memory)| memory)
-    }
-
-    /// The times and bytes of the slices that measured memory, newest first.
-    fn memory_samples(self) -> impl Iterator<Item = (Range<Timestamp>, u64)> {
-        self.spans()
-            .map(|(span, slice)| (span, slice.memory))
-            .filter(|(_, memory)| *memory > 0)
-    }
 }
 
 #[cfg(test)]
@@ -370,8 +315,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    const MIB: u64 = 1 << 20;
 
     proptest! {
         #[test]
@@ -407,81 +350,5 @@ mod tests {
                 prop_assert_eq!(before_reload.requests, requests_before_reload);
             }
         }
-    }
-
-    /// The memory of a node's workers around one reload.
-    struct MemoryCurve {
-        mib_before_reload: u64,
-        seconds_since_reload: u64,
-        mib_at_second: fn(u64) -> u64,
-    }
-
-    impl MemoryCurve {
-        /// Samples the curve twice a second, and looks for growth in the resulting timeline.
-        fn counts_as_growth(&self) -> bool {
-            let mut timeline = Timeline::default();
-            let before_reload = Slice {
-                memory: self.mib_before_reload * MIB,
-                ..Slice::default()
-            };
-            timeline.push(before_reload, Timestamp(0));
-            for half_second in 1..=2 * self.seconds_since_reload {
-                let slice = Slice {
-                    memory: (self.mib_at_second)(half_second / 2) * MIB,
-                    is_reload: half_second == 1,
-                    ..Slice::default()
-                };
-                timeline.push(slice, Timestamp(half_second * 500));
-            }
-            let history = timeline.ending_at(timeline.until);
-            history.find_memory_growth().is_some()
-        }
-    }
-
-    #[test]
-    fn only_memory_that_keeps_rising_counts_as_growth() {
-        let fast_leak = MemoryCurve {
-            mib_before_reload: 70,
-            seconds_since_reload: 5,
-            mib_at_second: |second| 60 + 20 * second,
-        };
-        assert!(fast_leak.counts_as_growth());
-
-        let slow_leak = MemoryCurve {
-            mib_before_reload: 70,
-            seconds_since_reload: 3_000,
-            mib_at_second: |second| 60 + second / 20,
-        };
-        assert!(slow_leak.counts_as_growth());
-
-        let leak_in_last_minute = MemoryCurve {
-            mib_before_reload: 70,
-            seconds_since_reload: 900,
-            mib_at_second: |second| 70 + 3 * second.saturating_sub(840),
-        };
-        assert!(leak_in_last_minute.counts_as_growth());
-
-        // The memory stops rising after 8 seconds.
-        let filled_cache = MemoryCurve {
-            mib_before_reload: 70,
-            seconds_since_reload: 60,
-            mib_at_second: |second| 60 + 20 * second.min(8),
-        };
-        assert!(!filled_cache.counts_as_growth());
-
-        // The new workers reach 160 MiB, which is less than the former ones had.
-        let warm_up = MemoryCurve {
-            mib_before_reload: 200,
-            ..fast_leak
-        };
-        assert!(!warm_up.counts_as_growth());
-
-        // The memory falls back every 30 seconds.
-        let collected_garbage = MemoryCurve {
-            mib_before_reload: 70,
-            seconds_since_reload: 100,
-            mib_at_second: |second| 60 + second % 30 * 2,
-        };
-        assert!(!collected_garbage.counts_as_growth());
     }
 }

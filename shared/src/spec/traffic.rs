@@ -142,25 +142,16 @@ impl LuaError {
     /// The agent scrubs words that also occur in the client's request. So `user not found` can
     /// become `… not found` for one request, and must still count as the same error.
     pub fn is_scrubbed_from(&self, other: &Self) -> bool {
-        // Each `SCRUBBED` matches any text, like `*` in a glob.
+        // Each `SCRUBBED` matches any text, like `*` in a glob: `PREFIX…MIDDLE…SUFFIX`.
         let Some((prefix, rest)) = self.pattern.split_once(SCRUBBED) else {
             return false;
         };
         let (middle, suffix) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
-        let Some(mut remainder) = other
+        let other_middle = other
             .pattern
             .strip_prefix(prefix)
-            .and_then(|text| text.strip_suffix(suffix))
-        else {
-            return false;
-        };
-        for literal in middle.split(SCRUBBED) {
-            match remainder.split_once(literal) {
-                Some((_, after)) => remainder = after,
-                None => return false,
-            }
-        }
-        true
+            .and_then(|text| text.strip_suffix(suffix));
+        other_middle.is_some_and(|text| contains_unscrubbed_parts(text, middle))
     }
 
     /// `file:line: words`.
@@ -170,4 +161,15 @@ impl LuaError {
             file => format!("{file}:{}: {}", self.line, self.words),
         }
     }
+}
+
+/// Whether `text` has the parts between the [`SCRUBBED`] marks of `pattern`, in the same order.
+fn contains_unscrubbed_parts(mut text: &str, pattern: &str) -> bool {
+    for part in pattern.split(SCRUBBED) {
+        match text.split_once(part) {
+            Some((_, after)) => text = after,
+            None => return false,
+        }
+    }
+    true
 }

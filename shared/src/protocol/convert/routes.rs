@@ -96,8 +96,8 @@ impl Wire<pb::RouteSpan> for Span {
             upstream_errors: counts.upstream_errors,
             timed: counts.timed,
             time_ms: counts.time_ms,
-            // Each count is for a higher time bound than the one before, so only zeros follow a
-            // zero. They are left out, and `from_wire` restores them.
+            // `slower` counts the responses that took at least 50 ms, 100 ms, and so on. So only
+            // zeros follow a zero. They are left out, and `from_wire` restores them.
             slower: counts
                 .slower
                 .into_iter()

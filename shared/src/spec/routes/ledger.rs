@@ -31,18 +31,19 @@ pub struct RouteLedger {
     /// The present time and the times of changes, which decide which spans merge.
     grid: Grid,
     swept_at: Timestamp,
-    /// A cache that [`Self::follow`] fills. It is emptied whenever `routes` drops answers.
-    followed: Vec<FollowedChange>,
+    /// Speeds up [`Self::report`] for the changes in progress. The sums only grow, so the cache is
+    /// emptied whenever `routes` drops answers.
+    cache: Vec<CachedChange>,
 }
 
 /// The routes that a change in progress affects, and the running sums of their answers.
 #[derive(Debug)]
-struct FollowedChange {
+struct CachedChange {
     set: Arc<RouteSet>,
     sums: ChangeSums,
 }
 
-impl FollowedChange {
+impl CachedChange {
     /// Compares the sets by address, because they may have thousands of routes. An equal copy only
     /// misses the cache.
     fn is_for(&self, set: &RouteSet, changed_at: Timestamp) -> bool {
@@ -61,12 +62,17 @@ impl RouteLedger {
         self.grid.watched_since = watched_since;
         if now.since(self.swept_at) >= SWEEP_INTERVAL_MS {
             self.swept_at = now;
-            self.followed.clear();
-            self.routes.retain(|_, series| {
-                series.merge_aged_spans(&self.grid);
-                !series.spans.is_empty()
-            });
+            self.forget_idle_routes();
         }
+    }
+
+    fn forget_idle_routes(&mut self) {
+        self.cache.clear();
+        self.routes.retain(|_, series| {
+            // This also drops the spans that are too old.
+            series.merge_aged_spans(&self.grid);
+            !series.spans.is_empty()
+        });
     }
 
     /// Keeps the answers up to `at` apart from later ones.
@@ -92,18 +98,22 @@ impl RouteLedger {
         };
         self.all.add(span, &self.grid);
         if let Some(route) = route
-            && (self.routes.len() < MAX_ROUTES || self.routes.contains_key(&route))
+            && self.has_room_for(route)
         {
             self.routes.entry(route).or_default().add(span, &self.grid);
-            for change in &mut self.followed {
+            for change in &mut self.cache {
                 change.sums.add(route, &[span], &self.grid);
             }
         }
     }
 
+    fn has_room_for(&self, route: RouteKey) -> bool {
+        self.routes.len() < MAX_ROUTES || self.routes.contains_key(&route)
+    }
+
     /// Drops the spans that reach beyond `time`.
     pub fn forget_since(&mut self, time: Timestamp) {
-        self.followed.clear();
+        self.cache.clear();
         for series in self.routes.values_mut().chain([&mut self.all]) {
             series.spans.retain(|span| span.last <= time);
         }
@@ -114,39 +124,41 @@ impl RouteLedger {
         &self.all
     }
 
-    /// Names the changes in progress, by the arguments of their [`Self::report`]. The ledger keeps
-    /// running sums for them, because adding up thousands of series takes milliseconds.
+    /// Keeps running sums for these changes from now on, and for no others. Each is a set of routes
+    /// and the time of the change. Without the sums, every [`Self::report`] would add up thousands
+    /// of series, which takes milliseconds.
     pub fn follow<'a>(
         &mut self,
         changes: impl IntoIterator<Item = (&'a Arc<RouteSet>, Timestamp)>,
     ) {
-        let mut former = std::mem::take(&mut self.followed);
+        let mut former = std::mem::take(&mut self.cache);
         for (set, changed_at) in changes {
-            let known = former
+            let former_index = former
                 .iter()
                 .position(|change| change.is_for(set, changed_at));
-            let change = match known {
+            let change = match former_index {
                 Some(index) => former.swap_remove(index),
-                None => FollowedChange {
+                None => CachedChange {
                     set: set.clone(),
                     sums: ChangeSums::new(self, set, changed_at),
                 },
             };
-            self.followed.push(change);
+            self.cache.push(change);
         }
     }
 
     /// Reports on the routes of a change that reached this node at `changed_at`. For a node that
     /// it has not reached, that is the start of the change.
     pub fn report(&self, set: &RouteSet, changed_at: Timestamp) -> WatchedRoutes {
-        let followed = self
-            .followed
+        let cache_entry = self
+            .cache
             .iter()
             .find(|change| change.is_for(set, changed_at));
-        let sums = match followed {
+        let sums = match cache_entry {
             Some(change) => &change.sums,
             None => &ChangeSums::new(self, set, changed_at),
         };
+        // A report has limited room, so it lists the routes whose answers changed most.
         let RouteChoice {
             keys,
             highest_omitted,
@@ -159,13 +171,12 @@ impl RouteLedger {
             Some((key, traffic))
         });
         WatchedRoutes {
-            // This field would say why the agent cannot count by route.
-            unknown: None,
             route_count: set.route_count,
             total: sums.total.clone(),
             listed: listed.collect(),
             omits_routes: highest_omitted.is_some(),
             omits_changes: highest_omitted.is_some_and(|rank| rank.has_clearly_changed()),
+            ..WatchedRoutes::default()
         }
     }
 }

@@ -4,6 +4,11 @@
 //! [`Span`]s that had answers. Spans merge as they age, when they come to lie in the same *cell* of
 //! a [`Grid`]. All routes of a node share one grid, so their series can be added up.
 //!
+//! ```text
+//! cells   |               |       |   |   | | |  now
+//! spans     ====   =====     ===        =    =       the first two merge
+//! ```
+//!
 //! A *change* is a rollout whose effect on traffic is watched. It always ends a cell, so that the
 //! answers before it can be compared with those after it.
 
@@ -60,9 +65,11 @@ impl Series {
         self.split_at(time).1.iter().map(|span| span.counts).sum()
     }
 
-    /// Adds a span of any age.
+    /// Adds a span of any age. It merges into the span of the cell in which it ends, if that cell
+    /// has one.
     pub(super) fn add(&mut self, span: Span, grid: &Grid) {
-        // A shortcut: in a sum of thousands of routes, nearly every span ends within another one.
+        // If it ends within an existing span, its cell need not be computed. This is nearly always
+        // so in a series that sums thousands of routes.
         let index = self.count_spans_before(span.last);
         if let Some(enclosing) = self.spans.get_mut(index)
             && enclosing.first <= span.last
@@ -71,14 +78,13 @@ impl Series {
             return;
         }
 
-        // Otherwise it joins the first span that reaches into its cell, if there is one.
+        // Skip the spans of earlier cells. The next span shares this cell, unless it lies after it.
         let cell_start = grid.find_cell_start(span.last);
         let index = self.count_spans_before(cell_start);
-        if let Some(other) = self.spans.get_mut(index) {
-            let reaches_into_cell =
-                other.first <= span.last || grid.find_cell_start(other.last) == cell_start;
-            if reaches_into_cell {
-                other.absorb(&span);
+        if let Some(existing) = self.spans.get_mut(index) {
+            let begins_before_new_end = existing.first <= span.last;
+            if begins_before_new_end || grid.find_cell_start(existing.last) == cell_start {
+                existing.absorb(&span);
                 return;
             }
         }
@@ -100,8 +106,8 @@ impl Series {
 
     /// Counts the spans that ended before `time`.
     fn count_spans_before(&self, time: Timestamp) -> usize {
-        // Most answers are new. With thousands of routes, each step of a binary search would miss
-        // the cache.
+        // Search from the end, because `time` is usually recent. With thousands of routes, each
+        // step of a binary search would miss the processor's cache.
         let latest = self.spans.iter().rposition(|span| span.last < time);
         latest.map_or(0, |index| index + 1)
     }
@@ -139,20 +145,26 @@ impl Grid {
         let earlier_count = self.changes.partition_point(|change| *change < time);
         let (earlier_changes, later_changes) = self.changes.split_at(earlier_count);
 
-        // The time before a change in progress stops ageing at that change. Its cells stay short,
-        // so that they show which errors had already begun.
-        let aged_until = match (later_changes.first(), self.watched_since) {
-            (Some(next_change), Some(watched_since)) if *next_change >= watched_since => {
-                *next_change
-            }
-            _ => self.now,
-        };
-        let length_ms = cell_length_ms(aged_until.since(time));
+        let length_ms = cell_length_ms(self.age_ms(time, later_changes.first().copied()));
         let aligned_start = Timestamp(time.0 - time.0 % length_ms);
+        // A cell never reaches back across a change.
         match earlier_changes.last() {
             Some(previous_change) => aligned_start.max(previous_change.plus_ms(1)),
             None => aligned_start,
         }
+    }
+
+    /// The age of `time`. If the next change after it is still in progress, it stops ageing there.
+    /// So the cells before that change stay short, and show which errors had already begun.
+    fn age_ms(&self, time: Timestamp, next_change: Option<Timestamp>) -> u64 {
+        match next_change {
+            Some(change) if self.is_in_progress(change) => change.since(time),
+            _ => self.now.since(time),
+        }
+    }
+
+    fn is_in_progress(&self, change: Timestamp) -> bool {
+        self.watched_since.is_some_and(|start| change >= start)
     }
 }
 

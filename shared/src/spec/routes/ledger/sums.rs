@@ -108,32 +108,37 @@ impl ChangeSums {
 /// How much a route deserves a place in a report. Ranks are compared field by field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// The G statistic of the share that rose most clearly. The higher it is, the less likely is
-    /// chance. 0 if chance explains every rise.
-    difference: u64,
+    /// The G statistic of the clearest rise. The higher it is, the less likely the rise is chance.
+    clearest_rise: u64,
     answers_since: u64,
     answers_before: u64,
 }
 
 impl Rank {
     fn of(&RouteSums { before, since, .. }: &RouteSums) -> Self {
-        let no_margin = 0.0;
-        let difference = list_shares(since)
-            .zip(list_shares(before))
-            .filter(|(since, _)| since.hits > 0)
-            .filter(|(since, before)| since.exceeds(*before, no_margin, Significance::Weak))
-            .map(|(since, before)| since.g_statistic(before) as u64)
-            .max();
         Self {
-            difference: difference.unwrap_or_default(),
+            clearest_rise: measure_clearest_rise(before, since),
             answers_since: since.answers(),
             answers_before: before.answers(),
         }
     }
 
     pub fn has_clearly_changed(&self) -> bool {
-        self.difference as f64 >= Significance::Strong.min_g_statistic()
+        self.clearest_rise as f64 >= Significance::Strong.min_g_statistic()
     }
+}
+
+/// Compares each share, such as that of 5xx among all answers, with the same share before the
+/// change. Returns the highest G statistic, or 0 if chance explains every rise.
+fn measure_clearest_rise(before: RouteCounts, since: RouteCounts) -> u64 {
+    let no_margin = 0.0;
+    let mut clearest: u64 = 0;
+    for (share, baseline) in list_shares(since).zip(list_shares(before)) {
+        if share.hits > 0 && share.exceeds(baseline, no_margin, Significance::Weak) {
+            clearest = clearest.max(share.g_statistic(baseline) as u64);
+        }
+    }
+    clearest
 }
 
 /// The shares whose rise may be harm. That includes successes: they rise if a plugin stops
@@ -141,6 +146,7 @@ impl Rank {
 fn list_shares(counts: RouteCounts) -> impl Iterator<Item = Share> {
     let statuses = [counts.successes, counts.client_errors, counts.server_errors]
         .map(|hits| Share::new(hits.into(), counts.answers()));
+    // For each time bound, the share of the answers that took at least that long.
     let times: [Share; TIME_BOUNDS_MS.len()] = counts
         .slower
         .map(|hits| Share::new(hits.into(), counts.timed.into()));

@@ -45,6 +45,11 @@ pub fn ids(keys: &[SealingKey]) -> Vec<String> {
     keys.iter().map(id_of).collect()
 }
 
+/// The id of the key that the last rotation changed to.
+fn last_rotation_key_id(state: &ClusterState) -> Option<String> {
+    state.sealing.as_ref().map(|sealing| sealing.key.clone())
+}
+
 impl Vault {
     pub fn new(file_keys: Vec<SealingKey>, artifacts: Artifacts, consensus: Consensus) -> Self {
         Self {
@@ -99,12 +104,19 @@ impl Vault {
     pub fn check_joiner(&self, member: u64, key_ids: &[String]) -> Result<(), Fault> {
         let needed = self
             .consensus
-            .with_state(|state| match keys::current_key_id(state) {
-                Some(_) => keys::required_file_key_id(state),
-                // Until the state names a key, the leader seals with the first one of its file.
-                None => self.file_keys.first().map(id_of),
-            });
+            .with_state(|state| self.key_id_required_to_join(state));
         keys::ensure_has_key(needed.as_deref(), &format!("member {member}"), key_ids)
+    }
+
+    /// The key that a new member needs in its file. It needs none if the cluster uses a minted key,
+    /// which it gets with the replicated state.
+    fn key_id_required_to_join(&self, state: &ClusterState) -> Option<String> {
+        if keys::current_key_id(state).is_some() {
+            keys::required_file_key_id(state)
+        } else {
+            // Until the state names a key, the leader seals with the first one of its file.
+            self.file_keys.first().map(id_of)
+        }
     }
 
     /// Changes to this member's first key once all members have it. Only the leader calls this.
@@ -115,12 +127,15 @@ impl Vault {
         let Some(new_key) = self.file_keys.first() else {
             return Ok(());
         };
-        let key = id_of(new_key);
-        let command = self.consensus.with_state(|state| {
-            keys::is_rotation_due(state, members, &key).then(|| self.build_rotation(state, new_key))
-        });
-        match command {
-            Some(command) => self.propose(command?).await,
+        let new_id = id_of(new_key);
+        let rotation = self.consensus.with_state(|state| {
+            if !keys::is_rotation_due(state, members, &new_id) {
+                return Ok(None);
+            }
+            self.build_rotation(state, new_key).map(Some)
+        })?;
+        match rotation {
+            Some(command) => self.propose(command).await,
             None => Ok(()),
         }
     }
@@ -145,8 +160,9 @@ impl Vault {
                 key: id_of(new_key),
                 former,
             },
-            // These two name the present keys. The command is rejected if those change meanwhile.
-            replaces: state.sealing.as_ref().map(|sealing| sealing.key.clone()),
+            // These two fields are preconditions. The state machine rejects the command if another
+            // one has rotated or minted a key since this read.
+            replaces: last_rotation_key_id(state),
             minted: state.sealing_key.is_some(),
         })
     }
@@ -160,14 +176,10 @@ impl Vault {
         &self,
         shutdown: &CancellationToken,
     ) -> Result<(), Fault> {
-        let recorded_key = || {
-            self.consensus
-                .with_state(|state| state.sealing.as_ref().map(|sealing| sealing.key.clone()))
-        };
         let mut applied = self.consensus.watch_applied();
-        let mut key_in_snapshot = recorded_key();
+        let mut key_in_snapshot = self.consensus.with_state(last_rotation_key_id);
         while let Some(Ok(())) = shutdown.run_until_cancelled(applied.changed()).await {
-            let key = recorded_key();
+            let key = self.consensus.with_state(last_rotation_key_id);
             if key != key_in_snapshot {
                 self.consensus.write_snapshot().await?;
                 tracing::info!(key, "the cluster has changed its sealing key");

@@ -1,4 +1,5 @@
 //! Both ends of `PeerService`, with which members transfer artifacts and report their holdings.
+//! The free functions are the client, and the trait implementation is the server.
 //!
 //! A member's *holdings* are its report about itself: applied index, missing artifacts, version,
 //! certificate and keys.
@@ -13,27 +14,23 @@ use futures_util::stream::BoxStream;
 use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
-use kctl_net::tls::Keys;
 use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::peer_service_server::PeerService;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Artifacts, CountMissing};
+use super::Artifacts;
+use super::reports::CountMissing;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of sending grows with the artifact's size, at this rate.
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
-
-/// How many missing artifacts a member names in its report.
-const MAX_NAMED_MISSING: usize = 100;
 
 async fn with_timeout<T>(
     limit: Duration,
@@ -157,56 +154,6 @@ fn parse_digests(message: &pb::Digests) -> Result<BTreeSet<Digest>, Fault> {
         .iter()
         .map(|text| parse_digest(text))
         .collect()
-}
-
-/// The keys that a member reports on to the leader.
-#[derive(Clone, Debug)]
-pub struct MemberKeys {
-    /// The member's TLS keys and certificate.
-    pub keys: Keys,
-    /// The public ids of its keys for encrypting the cluster's secrets.
-    pub sealing_keys: Vec<String>,
-}
-
-impl Artifacts {
-    /// This member's report about itself.
-    pub(super) fn report(&self, count_missing: CountMissing) -> pb::HoldingsResponse {
-        let (validity, renewal_failure) = self
-            .member_keys
-            .keys
-            .report()
-            .map(|report| (report.validity, report.failure))
-            .unwrap_or_default();
-        // Read the index first: the missing artifacts may then belong to a later index, but never
-        // to an earlier one.
-        let applied_index = self.consensus.applied_index();
-        let missing = match count_missing {
-            CountMissing::Yes => self.store.list_missing(&self.consensus),
-            CountMissing::No => BTreeSet::new(),
-        };
-        let disk = kctl_net::disk::measure(&self.data_dir).unwrap_or_default();
-        pb::HoldingsResponse {
-            applied_index,
-            artifacts_missing: u32::try_from(missing.len()).unwrap_or(u32::MAX),
-            first_missing: missing
-                .iter()
-                .take(MAX_NAMED_MISSING)
-                .map(Digest::to_string)
-                .collect(),
-            data_dir: disk.directory,
-            free_bytes: disk.free_bytes,
-            total_bytes: disk.total_bytes,
-            // This field is about the member that asks, so `PeerService::holdings` sets it.
-            removed: false,
-            epoch: self.consensus.epoch(),
-            version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: Level::SUPPORTED.0,
-            valid_from_ms: validity.from.0,
-            valid_until_ms: validity.until.0,
-            renewal_failure,
-            sealing_keys: self.member_keys.sealing_keys.clone(),
-        }
-    }
 }
 
 #[tonic::async_trait]

@@ -63,13 +63,14 @@ pub(crate) fn open(key: &SealingKey, context: &str, bytes: &[u8]) -> Result<Vec<
         return Err(damaged());
     }
     let (header, sealed) = bytes.split_at(HEADER_LEN);
-    if header[MAGIC.len()..MAGIC.len() + KEY_ID_LEN] != key_id(key) {
+    let (stored_key_id, nonce) = header[MAGIC.len()..].split_at(KEY_ID_LEN);
+    if stored_key_id != key_id(key).as_slice() {
         return Err(missing_key_error(
             "this member",
-            &sealed_with(bytes).unwrap_or_default(),
+            &hex::encode(stored_key_id),
         ));
     }
-    let nonce = XNonce::from_slice(&header[MAGIC.len() + KEY_ID_LEN..]);
+    let nonce = XNonce::from_slice(nonce);
     let payload = Payload {
         msg: sealed,
         aad: context.as_bytes(),

@@ -3,6 +3,9 @@
 //! A release is `<digest>.tar`, and encrypted plugin configurations (*sealed entities*) are
 //! `<digest>.sealed`. Files are written atomically, and only after their content was checked
 //! against the digest.
+//!
+//! A *sweep* deletes unneeded releases: it *marks* the candidates, asks the leader, and deletes
+//! the confirmed ones. Storing a release meanwhile removes its mark, so that its file stays.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -112,7 +115,8 @@ impl FileStore {
 
     fn delete_marked(&self, releases: &BTreeSet<Digest>) -> io::Result<()> {
         for digest in releases {
-            // The lock lasts until the file is gone, so that no write counts on the file meanwhile.
+            // Hold the lock until the file is gone. Otherwise `write` could see the file, skip
+            // writing it, and then lose it.
             let mut marked = self.lock_marks();
             if marked.remove(digest) {
                 fs::remove_file(self.path(digest, RELEASE_EXTENSION))?;
@@ -175,15 +179,26 @@ impl FileStore {
 /// `DIGEST_MISMATCH`, and those of an invalid package.
 pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if is_sealed(blob) {
-        let matches_digest = blob.size() <= MAX_SEALED_BYTES
-            && Digest::of(&blob.to_bytes().map_err(|e| store_error(&e))?) == *digest;
-        if matches_digest {
+        verify_sealed_digest(digest, blob)
+    } else {
+        verify_release_digest(digest, blob)
+    }
+}
+
+/// The digest of sealed entities is the hash of their bytes.
+fn verify_sealed_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
+    if blob.size() <= MAX_SEALED_BYTES {
+        let bytes = blob.to_bytes().map_err(|e| store_error(&e))?;
+        if Digest::of(&bytes) == *digest {
             return Ok(());
         }
-        let message = format!("the sealed bytes do not match the digest {digest}");
-        return Err(Fault::new(Code::DIGEST_MISMATCH, message).hint("send it again"));
     }
+    let message = format!("the sealed bytes do not match the digest {digest}");
+    Err(Fault::new(Code::DIGEST_MISMATCH, message).hint("send it again"))
+}
 
+/// The digest of a release covers the list of its files, so the archive must be parsed.
+fn verify_release_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     let package = Package::outline(blob.reader())?;
     if &package.digest() == digest {
         return Ok(());
@@ -198,7 +213,8 @@ pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     .hint("send it again"))
 }
 
-/// Parses and checks a release's artifact on another thread; see [`Package::outline`].
+/// Parses and checks a release's artifact on another thread. The result lacks the content of
+/// executables, to save memory.
 pub async fn outline(blob: Blob) -> Result<Package, Fault> {
     let read = spawn_blocking(move || Package::outline(blob.reader())).await;
     read.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
@@ -265,15 +281,15 @@ impl Artifacts {
             .await
     }
 
-    /// Deletes those of `releases` that are still marked. `turn` is the lock that allows one sweep
-    /// at a time. It is held until the work is done, even if the caller is cancelled.
+    /// Deletes those of `releases` that are still marked. `sweep_lock` allows one sweep at a time.
+    /// It is held until the work is done, even if the caller is cancelled.
     pub(super) async fn delete_marked(
         &self,
         releases: BTreeSet<Digest>,
-        turn: OwnedMutexGuard<()>,
+        sweep_lock: OwnedMutexGuard<()>,
     ) -> Result<(), Fault> {
         self.run_blocking(move |store| {
-            let _turn = turn;
+            let _sweep_lock = sweep_lock;
             store.delete_marked(&releases).map_err(|e| store_error(&e))
         })
         .await

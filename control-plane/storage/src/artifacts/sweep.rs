@@ -1,5 +1,5 @@
-//! Deletes the files of releases that are not in the catalogue: pruned ones, and those of failed
-//! installs and uploads.
+//! Deletes the files of releases that are not in the *catalogue*, the replicated list of releases:
+//! pruned ones, and those of failed installs and uploads.
 //!
 //! A member's own catalogue cannot decide that. It may lag, and an upload stores its file before
 //! the release is committed. So a *sweep* has three steps:
@@ -32,12 +32,13 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// While it lives on the leader, no member deletes these artifacts.
 pub type Reservation = Arc<BTreeSet<Digest>>;
 
-/// Like a [`Reservation`], but if it is merely dropped, it lasts for [`LATE_COMMIT`].
+/// The [`Reservation`] of an upload. If the upload is interrupted and drops this value, its release
+/// may still be committed, so the reservation lasts for another [`LATE_COMMIT`].
 #[derive(Debug)]
 pub struct UploadReservation(oneshot::Sender<()>);
 
 impl UploadReservation {
-    /// Ends it at once. The release must be committed.
+    /// Ends the reservation at once. Call it only after the release was committed.
     pub fn end(self) {
         let _member_is_stopping = self.0.send(());
     }
@@ -47,7 +48,7 @@ impl UploadReservation {
 pub(super) struct Sweeper {
     reservations: Mutex<Vec<Weak<BTreeSet<Digest>>>>,
     /// Held during a sweep. A second one would mark files again that were stored meanwhile.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    sweep_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Sweeper {
@@ -89,7 +90,8 @@ impl Artifacts {
         &self,
         mut digests: BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>, Fault> {
-        // Reservations first: an upload ends its own only after the catalogue has the release.
+        // Read the reservations before the catalogue. In the other order, an upload could commit
+        // its release and end its reservation between the two reads, and both would miss it.
         let reservations = self.sweeper.lock_reservations().clone();
         for reservation in reservations.iter().filter_map(Weak::upgrade) {
             digests = &digests - &reservation;
@@ -125,21 +127,22 @@ impl Artifacts {
                 None => self.select_unneeded(unlisted).await,
             }
         };
-        // Boxed, because every download would otherwise carry this future.
+        // Every download calls this function, but few get here. Boxing keeps their futures small.
         timeout(ASK_TIMEOUT, Box::pin(answer))
             .await
             .map_err(|_| Fault::new(Code::NO_QUORUM, "no leader answered in time"))?
     }
 
+    /// Runs the three steps for this member's files.
     pub(super) async fn sweep(&self) -> Result<(), Fault> {
-        let turn = self.sweeper.turn.clone().lock_owned().await;
+        let sweep_lock = self.sweeper.sweep_lock.clone().lock_owned().await;
         let unlisted = self.missing_from_catalogue(self.list_releases().await?);
         if unlisted.is_empty() {
             return Ok(());
         }
         self.store.mark(unlisted.clone());
         let unneeded = self.find_unneeded(unlisted).await?;
-        self.delete_marked(unneeded, turn).await
+        self.delete_marked(unneeded, sweep_lock).await
     }
 
     /// Sweeps once this member has applied `index`. Returns those of `digests` that it still has.
@@ -165,18 +168,28 @@ impl Artifacts {
             .members()
             .into_iter()
             .map(|(id, member)| async move {
-                let sweep = async {
-                    if id == self.consensus.id() {
-                        self.sweep_after(index, digests.clone()).await
-                    } else {
-                        peer::sweep(&member.address.raft, &self.dialer, index, digests).await
-                    }
-                };
+                let sweep = self.sweep_member(id, &member.address.raft, index, digests);
                 match timeout(SWEEP_TIMEOUT, sweep).await {
                     Ok(Ok(remaining)) if remaining.is_empty() => None,
+                    // The member has kept a file, has failed, or has not answered.
                     _ => Some(id),
                 }
             });
         join_all(sweeps).await.into_iter().flatten().collect()
+    }
+
+    /// Runs [`Self::sweep_after`] on the member `id`, which may be this one.
+    async fn sweep_member(
+        &self,
+        id: u64,
+        url: &str,
+        index: u64,
+        digests: &BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, Fault> {
+        if id == self.consensus.id() {
+            self.sweep_after(index, digests.clone()).await
+        } else {
+            peer::sweep(url, &self.dialer, index, digests).await
+        }
     }
 }

@@ -76,8 +76,10 @@ pub fn read(
     for entry in archive.entries().map_err(|e| not_a_backup(path, e))? {
         match entry {
             Ok(entry) => reader.add_entry(entry, &mut on_artifact)?,
-            Err(e) if reader.has_marker => return Err(damaged(path, e)),
-            Err(e) => return Err(not_a_backup(path, e)),
+            Err(e) if reader.position == Position::BeforeMarker => {
+                return Err(not_a_backup(path, e));
+            }
+            Err(e) => return Err(damaged(path, e)),
         }
     }
 
@@ -86,29 +88,36 @@ pub fn read(
     reader.finish(manifest)
 }
 
+/// How far the file has been read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// Nothing shows yet that the file is a backup.
+    BeforeMarker,
+    AfterMarker,
+    /// The manifest has matched its checksum. No entry may follow.
+    AfterChecksum,
+}
+
 /// Collects the entries of one backup.
 struct BackupReader<'a> {
     path: &'a Path,
-    has_marker: bool,
+    position: Position,
     state: Option<ClusterState>,
     artifacts: BTreeSet<Digest>,
     /// The state and the artifacts as they were read, to be compared with the manifest.
     parts: Vec<Part>,
     manifest: Option<Vec<u8>>,
-    /// The manifest matched its checksum, which must be the last entry.
-    is_complete: bool,
 }
 
 impl<'a> BackupReader<'a> {
     fn new(path: &'a Path) -> Self {
         Self {
             path,
-            has_marker: false,
+            position: Position::BeforeMarker,
             state: None,
             artifacts: BTreeSet::new(),
             parts: Vec::new(),
             manifest: None,
-            is_complete: false,
         }
     }
 
@@ -118,7 +127,7 @@ impl<'a> BackupReader<'a> {
         on_artifact: &mut impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        if !self.has_marker && name != MARKER_ENTRY {
+        if self.position == Position::BeforeMarker && name != MARKER_ENTRY {
             return Err(not_a_backup(
                 self.path,
                 "the first entry is not kctl-backup.json",
@@ -126,16 +135,17 @@ impl<'a> BackupReader<'a> {
         }
         let bytes = self.read_content(&name, entry)?;
 
-        // A repeated name falls through to the last arm, which rejects it as an unknown part.
+        // The last arm takes artifacts. A second marker, manifest or state also ends up there, and
+        // `verify_artifact` rejects its name.
         match name.as_str() {
-            MARKER_ENTRY if !self.has_marker => {
+            MARKER_ENTRY if self.position == Position::BeforeMarker => {
                 check_format(self.path, &bytes)?;
-                self.has_marker = true;
+                self.position = Position::AfterMarker;
             }
             MANIFEST_ENTRY if self.manifest.is_none() => self.manifest = Some(bytes),
             CHECKSUM_ENTRY => {
                 self.verify_manifest(&bytes)?;
-                self.is_complete = true;
+                self.position = Position::AfterChecksum;
             }
             STATE_ENTRY if self.state.is_none() => {
                 self.record_part(&name, &bytes);
@@ -164,7 +174,7 @@ impl<'a> BackupReader<'a> {
             _ => MAX_ARTIFACT,
         };
         let size = entry.size();
-        if size > limit || self.is_complete {
+        if size > limit || self.position == Position::AfterChecksum {
             return Err(damaged(
                 self.path,
                 "it has a part that is too large or follows the manifest",
@@ -202,7 +212,7 @@ impl<'a> BackupReader<'a> {
 
     fn parse_manifest(&self) -> Result<Manifest, Fault> {
         match &self.manifest {
-            Some(json) if self.is_complete => {
+            Some(json) if self.position == Position::AfterChecksum => {
                 serde_json::from_slice(json).map_err(|e| damaged(self.path, e))
             }
             _ => Err(damaged(
@@ -267,7 +277,7 @@ fn verify_artifact(path: &Path, name: &str, blob: &Blob) -> Result<Digest, Fault
     Ok(digest)
 }
 
-/// The digest in the name of an artifact's entry, if the extension fits the content.
+/// The digest in a name such as `artifacts/<hex>.tar`, if the extension fits the content.
 fn parse_artifact_name(name: &str, blob: &Blob) -> Option<Digest> {
     let file = name.strip_prefix(ARTIFACTS_PREFIX)?;
     let (hex, _extension) = file.split_once('.')?;

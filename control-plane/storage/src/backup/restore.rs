@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_core::state::members::MemberAddress;
-use kctl_core::state::{LogStamp, restore_from_backup};
+use kctl_core::state::{ClusterState, LogStamp, restore_from_backup};
 use kctl_net::blob::Blob;
 use kctl_raft::seed;
 use kctl_shared::codes::Code;
@@ -61,24 +61,10 @@ pub struct RestoreSummary {
 /// in the data directory.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, Fault> {
     let dir = &options.data_dir;
-    let io_fault = |e: io::Error| {
-        Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
-            .hint("check the directory and the disk")
-    };
+    let io_fault = |e: io::Error| restore_failed(dir, &e);
+    ensure_empty(dir)?;
 
-    if dir.exists() && fs::read_dir(dir).map_err(io_fault)?.next().is_some() {
-        return Err(Fault::new(
-            Code::RESTORE_NOT_EMPTY,
-            format!("{} is not empty", dir.display()),
-        )
-        .hint("restore into a new directory; kctl did not change this one"));
-    }
-
-    // The parent of a bare name such as `data` is the empty path.
-    let parent = dir
-        .parent()
-        .filter(|p| !p.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let parent = parent_of(dir);
     fs::create_dir_all(parent).map_err(io_fault)?;
     // Write to a directory beside the final one and rename it, so that it appears complete or not
     // at all.
@@ -93,12 +79,57 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         write_synced(&artifacts.join(file_name(digest, blob)), blob).map_err(io_fault)
     })?;
 
-    // Turn the state into that of the new cluster.
     let mut state = backup.state;
+    let summary = convert_to_new_cluster(&mut state, backup.manifest.index, options)?;
+
+    sync_dir(&artifacts).map_err(io_fault)?;
+    // Write the member's Raft store, with this state at the new index.
+    seed(
+        staging_dir.path(),
+        options.id,
+        &options.members,
+        summary.index,
+        &state,
+    )?;
+    move_into_place(staging_dir, dir).map_err(io_fault)?;
+    Ok(summary)
+}
+
+fn restore_failed(dir: &Path, error: &io::Error) -> Fault {
+    Fault::new(Code::RESTORE_FAILED, format!("{}: {error}", dir.display()))
+        .hint("check the directory and the disk")
+}
+
+fn ensure_empty(dir: &Path) -> Result<(), Fault> {
+    if !dir.exists() {
+        return Ok(());
+    }
+    let mut entries = fs::read_dir(dir).map_err(|e| restore_failed(dir, &e))?;
+    if entries.next().is_none() {
+        return Ok(());
+    }
+    let message = format!("{} is not empty", dir.display());
+    Err(Fault::new(Code::RESTORE_NOT_EMPTY, message)
+        .hint("restore into a new directory; kctl did not change this one"))
+}
+
+/// Like [`Path::parent`], but returns `.` for a bare name such as `data`.
+fn parent_of(dir: &Path) -> &Path {
+    dir.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
+}
+
+/// Gives the backup's state the new epoch and members, and aborts its running operations.
+fn convert_to_new_cluster(
+    state: &mut ClusterState,
+    backup_index: u64,
+    options: &RestoreOptions,
+) -> Result<RestoreSummary, Fault> {
     let former_epoch = state.epoch;
     let epoch = choose_epoch(options.epoch, former_epoch)?;
 
-    let index = backup.manifest.index + INDEX_GAP;
+    let index = backup_index + INDEX_GAP;
     // Do not use this machine's clock: every member of the new cluster must start with the same
     // state.
     let at = LogStamp {
@@ -106,35 +137,10 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         offset: 0,
         proposed_at: state.clock,
     };
-    let aborted = restore_from_backup(
-        &mut state,
-        at,
-        epoch,
-        &options.members,
-        backup.manifest.index,
-    );
-
-    // Sync the content before the rename, and the parent after it, so that a crash cannot expose a
-    // partial restore.
-    sync_dir(&artifacts).map_err(io_fault)?;
-    // Write the member's Raft store, with this state at `index`.
-    seed(
-        staging_dir.path(),
-        options.id,
-        &options.members,
-        index,
-        &state,
-    )?;
-    sync_dir(staging_dir.path()).map_err(io_fault)?;
-    let path = staging_dir.keep();
-    if let Err(e) = fs::rename(&path, dir) {
-        drop(fs::remove_dir_all(&path));
-        return Err(io_fault(e));
-    }
-    sync_dir(parent).map_err(io_fault)?;
+    let aborted = restore_from_backup(state, at, epoch, &options.members, backup_index);
 
     Ok(RestoreSummary {
-        data_dir: dir.clone(),
+        data_dir: options.data_dir.clone(),
         member: options.id,
         epoch,
         former_epoch,
@@ -142,6 +148,18 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         members: options.members.keys().copied().collect(),
         aborted,
     })
+}
+
+/// Renames `staging_dir` to `dir`. Syncs the content before the rename, and the parent after it, so
+/// that a crash cannot expose a partial restore.
+fn move_into_place(staging_dir: tempfile::TempDir, dir: &Path) -> io::Result<()> {
+    sync_dir(staging_dir.path())?;
+    let path = staging_dir.keep();
+    if let Err(e) = fs::rename(&path, dir) {
+        drop(fs::remove_dir_all(&path));
+        return Err(e);
+    }
+    sync_dir(parent_of(dir))
 }
 
 fn choose_epoch(requested: Option<u64>, former_epoch: u64) -> Result<u64, Fault> {

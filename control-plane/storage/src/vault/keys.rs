@@ -16,20 +16,36 @@ use kctl_shared::proto::v1::Condition;
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::holdings::HoldingsByMember;
 
+/// Members report their keys from this *feature level* (version of the protocol) on.
+const KEY_REPORTS_LEVEL: Level = Level::THREE;
+
 /// The id of the current key. Before the first rotation, that is the key that sealed the
 /// certificate authority, or else the key that the cluster created itself.
 pub fn current_key_id(state: &ClusterState) -> Option<String> {
-    let recorded = state.sealing.as_ref().map(|sealing| sealing.key.clone());
-    recorded
-        .or_else(|| sealed_with(&state.access.authorities.last()?.key))
-        .or_else(|| state.sealing_key.as_ref().map(id_of))
+    if let Some(last_rotation) = &state.sealing {
+        return Some(last_rotation.key.clone());
+    }
+    if let Some(authority) = state.access.authorities.last()
+        && let Some(id) = sealed_with(&authority.key)
+    {
+        return Some(id);
+    }
+    generated_key_id(state)
+}
+
+/// The id of the key that a cluster without key files creates, and keeps in its replicated state.
+fn generated_key_id(state: &ClusterState) -> Option<String> {
+    state.sealing_key.as_ref().map(id_of)
 }
 
 /// The id of the key that every member needs in its file; `None` if the replicated state has the
 /// key.
 pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
-    let key_id_in_state = state.sealing_key.as_ref().map(id_of);
-    current_key_id(state).filter(|id| key_id_in_state.as_ref() != Some(id))
+    let current_id = current_key_id(state);
+    if current_id == generated_key_id(state) {
+        return None;
+    }
+    current_id
 }
 
 /// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one. That comes from
@@ -54,25 +70,24 @@ fn members_not_ready_for(
         .members
         .iter()
         .filter(|(_, member)| member.standing != MemberState::Removed)
-        .filter(|(member, _)| {
-            let first_key = members
-                .get(member)
-                .and_then(|report| report.sealing_keys.first());
-            first_key.is_none_or(|key_id| key_id != id)
-        })
+        .filter(|(member, _)| first_key_id(members, **member) != Some(id))
         .map(|(member, _)| member.to_string())
         .collect()
 }
 
+fn first_key_id(members: &HoldingsByMember, member: u64) -> Option<&str> {
+    let report = members.get(&member)?;
+    report.sealing_keys.first().map(String::as_str)
+}
+
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
 pub fn is_rotation_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
-    let is_recorded = state
+    let has_rotated_to_it = state
         .sealing
         .as_ref()
         .is_some_and(|sealing| sealing.key == id);
-    // Members of a lower level do not report their keys.
-    state.feature_level >= Level::THREE
-        && !is_recorded
+    state.feature_level >= KEY_REPORTS_LEVEL
+        && !has_rotated_to_it
         && members_not_ready_for(state, members, id).is_empty()
 }
 
@@ -81,8 +96,7 @@ pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condi
     let required_id = required_file_key_id(state);
     let mut conditions = Vec::new();
     for (id, member) in members {
-        // Older members do not report their keys.
-        if member.level >= Level::THREE
+        if member.level >= KEY_REPORTS_LEVEL
             && let Err(fault) = ensure_has_key(
                 required_id.as_deref(),
                 &format!("member {id}"),
@@ -105,7 +119,7 @@ fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<
     let current_id = current_key_id(state);
     let new_id = members
         .values()
-        .filter(|member| member.level >= Level::THREE)
+        .filter(|member| member.level >= KEY_REPORTS_LEVEL)
         .filter_map(|member| member.sealing_keys.first())
         .find(|id| Some(*id) != current_id.as_ref())?;
     let members_behind = members_not_ready_for(state, members, new_id);

@@ -1,0 +1,154 @@
+//! Makes this member's report about itself, its [`Holdings`], and collects those of the others.
+//!
+//! The leader needs them to promote a learner, and to raise the *feature level*, which says which
+//! formats all members can read. The reports use the same gRPC service as transfers of artifacts.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use kctl_net::tls::Keys;
+use kctl_raft::MemberInfo;
+use kctl_shared::certificate::CertificateReport;
+use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
+use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
+use kctl_shared::spec::DiskSpace;
+
+use super::{ASK_TIMEOUT, Artifacts, peer};
+use crate::holdings::{self, Holdings, HoldingsByMember};
+
+/// How many missing artifacts a member names in its report.
+const MAX_NAMED_MISSING: usize = 100;
+
+/// Whether a member counts its missing artifacts for a report, which checks every file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CountMissing {
+    Yes,
+    No,
+}
+
+/// The keys that a member reports on to the leader.
+#[derive(Clone, Debug)]
+pub struct MemberKeys {
+    /// The member's TLS keys and certificate.
+    pub keys: Keys,
+    /// The public ids of its keys for encrypting the cluster's secrets.
+    pub sealing_keys: Vec<String>,
+}
+
+impl Artifacts {
+    /// This member's report about itself.
+    pub(super) fn report(&self, count_missing: CountMissing) -> HoldingsResponse {
+        let (validity, renewal_failure) = self
+            .member_keys
+            .keys
+            .report()
+            .map(|report| (report.validity, report.failure))
+            .unwrap_or_default();
+        // Read the index first, so that the check for missing artifacts covers at least the entries
+        // up to that index.
+        let applied_index = self.consensus.applied_index();
+        let missing = match count_missing {
+            CountMissing::Yes => self.store.list_missing(&self.consensus),
+            CountMissing::No => BTreeSet::new(),
+        };
+        let disk = kctl_net::disk::measure(&self.data_dir).unwrap_or_default();
+        HoldingsResponse {
+            applied_index,
+            artifacts_missing: u32::try_from(missing.len()).unwrap_or(u32::MAX),
+            first_missing: missing
+                .iter()
+                .take(MAX_NAMED_MISSING)
+                .map(Digest::to_string)
+                .collect(),
+            data_dir: disk.directory,
+            free_bytes: disk.free_bytes,
+            total_bytes: disk.total_bytes,
+            // This field is about the member that asks, so `PeerService::holdings` sets it.
+            removed: false,
+            epoch: self.consensus.epoch(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: Level::SUPPORTED.0,
+            valid_from_ms: validity.from.0,
+            valid_until_ms: validity.until.0,
+            renewal_failure,
+            sealing_keys: self.member_keys.sealing_keys.clone(),
+        }
+    }
+
+    /// Collects each member's report about itself, including this member's. Omits members that do
+    /// not answer.
+    pub async fn holdings(&self) -> HoldingsByMember {
+        let members = &self.consensus.members();
+        let mut answers = self.ask_peers(CountMissing::Yes).await;
+        answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
+
+        let holdings = answers.into_iter().map(|(id, answer)| async move {
+            Some((id, self.complete_holdings(answer, members.get(&id)).await?))
+        });
+        join_all(holdings).await.into_iter().flatten().collect()
+    }
+
+    /// Converts a member's answer. If the member is too old to report its feature level, finds the
+    /// level with another request, and returns `None` if that fails.
+    async fn complete_holdings(
+        &self,
+        answer: HoldingsResponse,
+        member: Option<&MemberInfo>,
+    ) -> Option<Holdings> {
+        let (version, level) = match Level::from_wire(answer.feature_level) {
+            Some(level) => (answer.version, level),
+            None => {
+                let level = self.probe_level(member?).await?;
+                (holdings::UNREPORTED_VERSION.to_owned(), level)
+            }
+        };
+        Some(Holdings {
+            applied_index: answer.applied_index,
+            artifacts_missing: answer.artifacts_missing,
+            first_missing: answer
+                .first_missing
+                .iter()
+                .filter_map(|digest| digest.parse().ok())
+                .collect(),
+            disk: DiskSpace::new(answer.data_dir, answer.free_bytes, answer.total_bytes),
+            version,
+            level,
+            certificate: CertificateReport::from_fields(
+                answer.valid_from_ms,
+                answer.valid_until_ms,
+                answer.renewal_failure,
+            ),
+            sealing_keys: answer.sealing_keys,
+        })
+    }
+
+    async fn probe_level(&self, member: &MemberInfo) -> Option<Level> {
+        let probe = holdings::probe_level(&self.dialer, &member.address.grpc);
+        tokio::time::timeout(ASK_TIMEOUT, probe).await.ok().flatten()
+    }
+
+    /// Asks every other member whether this one was removed from the cluster.
+    pub async fn is_removed(&self) -> bool {
+        // An answer from another epoch comes from a restored copy of the cluster.
+        let epoch = self.consensus.epoch();
+        self.ask_peers(CountMissing::No)
+            .await
+            .iter()
+            .any(|(_, answer)| answer.removed && answer.epoch == epoch)
+    }
+
+    /// The answers of the other members that come in time.
+    async fn ask_peers(&self, count_missing: CountMissing) -> Vec<(u64, HoldingsResponse)> {
+        let question = HoldingsRequest {
+            member: self.consensus.id(),
+            artifacts: count_missing == CountMissing::Yes,
+        };
+        let answers = self.peers().into_iter().map(|(id, member)| async move {
+            let call = peer::holdings(&member.address.raft, &self.dialer, question);
+            let answer = tokio::time::timeout(ASK_TIMEOUT, call).await.ok()?;
+            Some((id, answer.ok()?))
+        });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+}

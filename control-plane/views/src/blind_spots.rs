@@ -1,5 +1,5 @@
-//! Shows what agents cannot see of requests: in the view of a node, and as one warning before a
-//! change whose check on traffic it weakens.
+//! Shows what agents cannot see of Kong's requests. kctl judges a change by its effect on requests,
+//! so it warns before a change on such nodes. The view of each node lists the same gaps.
 //!
 //! A *blind spot* is a property of requests that an agent cannot see, such as their status or their
 //! time. [`Unseen`] names it, and sorts the gravest first. Its *cause* is a text such as "the
@@ -18,7 +18,8 @@ use kctl_shared::traffic::TrafficReport;
 
 use crate::ViewSources;
 
-/// The change's nodes with the gravest blind spot. `kctl doctor` lists all.
+/// The content of a warning: the nodes that share the gravest blind spot among those of a change.
+/// The warning leaves the other nodes to `kctl doctor`.
 #[derive(Default)]
 struct Blindness<'a> {
     /// All blind spots of the first of these nodes, with their causes.
@@ -75,16 +76,21 @@ impl<'a> ViewSources<'a> {
         nodes: &'a BTreeSet<NodeId>,
     ) -> Option<String> {
         let policy = &operation.policy;
-        let is_checked = policy.traffic != TrafficCheck::Off && !policy.rehearsal_only;
-        if !is_checked || nodes.is_empty() || self.installs_unused_plugin(operation) {
+        // `rehearsal_only` marks a dry run.
+        if policy.traffic == TrafficCheck::Off || policy.rehearsal_only {
             return None;
         }
-        // A removal deletes configurations, which affects the whole group. It sends no probes.
+        // Such an operation cannot affect any request.
+        if nodes.is_empty() || self.installs_unused_plugin(operation) {
+            return None;
+        }
+        // A removal deletes configurations, which affects the whole group.
         if operation.kind == OperationKind::Remove {
             return self.warn_of_blind_group(&operation.group);
         }
 
         let blindness = self.find_blindness(nodes);
+        // A probe is a test request. It shows a status where the agent sees none of real requests.
         let needs_probe =
             blindness.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
         let mut warning = blindness.describe()?;
@@ -94,6 +100,8 @@ impl<'a> ViewSources<'a> {
         Some(warning)
     }
 
+    /// Whether the operation installs a plugin that no Kong has a configuration for. An undo, and
+    /// the adoption of a plugin that the nodes already have, do not count as such an install.
     fn installs_unused_plugin(&self, operation: &Operation) -> bool {
         let is_first_install = operation.kind == OperationKind::Install
             && operation.undo_to.is_none()
@@ -124,29 +132,33 @@ impl<'a> ViewSources<'a> {
             .into_iter()
             .filter_map(|node| Some((node, self.fleet.status(node)?.traffic.as_ref()?)))
             .collect();
-        let has_traffic = reports.iter().any(|(_, report)| has_had_requests(report));
-        // Without traffic, only the gravest blind spots are worth a warning.
-        let matters = |unseen| has_traffic || matches!(unseen, Unseen::Statuses | Unseen::Paths);
 
-        let spots_by_node = reports
-            .iter()
-            .map(|(node, report)| (*node, blind_spots::list(&report.blind_spots)));
-        // Group the nodes by their gravest blind spot, and keep the first group.
-        let mut by_gravest = BTreeMap::<Unseen, Blindness<'_>>::new();
-        for (node, spots) in spots_by_node {
-            if let Some(&(gravest, _)) = spots.first()
-                && matters(gravest)
-            {
-                let blindness = by_gravest.entry(gravest).or_insert_with(|| Blindness {
-                    causes: spots.into_iter().collect(),
-                    ..Blindness::default()
-                });
-                blindness.nodes.push(node.as_str());
-            }
-        }
-
-        let mut blindness = by_gravest.into_values().next().unwrap_or_default();
-        blindness.affects_all_nodes = blindness.nodes.len() == reports.len();
-        blindness
+        let groups = group_by_gravest_spot(&reports);
+        let mut gravest = groups.into_values().next().unwrap_or_default();
+        gravest.affects_all_nodes = gravest.nodes.len() == reports.len();
+        gravest
     }
+}
+
+/// Groups the nodes that deserve a warning by the gravest blind spot of each.
+fn group_by_gravest_spot<'a>(
+    reports: &[(&'a NodeId, &'a TrafficReport)],
+) -> BTreeMap<Unseen, Blindness<'a>> {
+    let has_traffic = reports.iter().any(|(_, report)| has_had_requests(report));
+    let mut groups = BTreeMap::new();
+    for &(node, report) in reports {
+        let spots = blind_spots::list(&report.blind_spots);
+        let Some(&(gravest, _)) = spots.first() else {
+            continue;
+        };
+        let matters_without_traffic = matches!(gravest, Unseen::Statuses | Unseen::Paths);
+        if has_traffic || matters_without_traffic {
+            let group = groups.entry(gravest).or_insert_with(|| Blindness {
+                causes: spots.into_iter().collect(),
+                ..Blindness::default()
+            });
+            group.nodes.push(node.as_str());
+        }
+    }
+    groups
 }

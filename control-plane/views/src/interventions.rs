@@ -31,6 +31,7 @@ pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
     }
 }
 
+/// The nodes that the operation was told not to wait for.
 pub(super) fn excuse_views(operation: &Operation) -> Vec<v1::ExcuseView> {
     operation
         .interventions
@@ -44,6 +45,7 @@ pub(super) fn excuse_views(operation: &Operation) -> Vec<v1::ExcuseView> {
         .collect()
 }
 
+/// The log of interventions, such as a pause or an abort.
 pub(super) fn note_views(operation: &Operation) -> Vec<v1::NoteView> {
     let notes = operation
         .interventions

@@ -61,7 +61,8 @@ pub fn hosts_for(
     }
     let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
     for host in own_names.into_iter().chain([listen.ip().to_string()]) {
-        let host = if host.contains(':') {
+        let is_ipv6 = host.contains(':');
+        let host = if is_ipv6 {
             format!("[{host}]")
         } else {
             host
@@ -75,8 +76,7 @@ pub fn hosts_for(
 
 pub(super) async fn check_host(State(shared): Context, request: Request, next: Next) -> Response {
     if let Some(allowed) = &shared.state.allowed_hosts
-        && !requested_host(request.uri(), request.headers())
-            .is_some_and(|host| allowed.iter().any(|name| host.eq_ignore_ascii_case(name)))
+        && !names_allowed_host(&request, allowed)
     {
         let fault = Fault::new(
             Code::HOST_NOT_ALLOWED,
@@ -86,6 +86,13 @@ pub(super) async fn check_host(State(shared): Context, request: Request, next: N
         return fault_response(StatusCode::FORBIDDEN, &fault);
     }
     next.run(request).await
+}
+
+fn names_allowed_host(request: &Request, allowed: &[String]) -> bool {
+    let Some(host) = requested_host(request.uri(), request.headers()) else {
+        return false;
+    };
+    allowed.iter().any(|name| host.eq_ignore_ascii_case(name))
 }
 
 /// The host that the request names, without port. `None` if it names none, several or an invalid

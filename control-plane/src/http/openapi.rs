@@ -1,5 +1,5 @@
 //! `/api/v1/openapi.json`: the OpenAPI 3.1 document, made from the protobuf descriptors and the
-//! access table.
+//! access table, which says who may call each method and route.
 
 mod comments;
 mod reads;
@@ -44,21 +44,6 @@ fn document() -> Value {
         );
     }
 
-    // One tag for each gRPC service, and one for all `GET` routes.
-    let services = POOL
-        .services()
-        .filter(|service| service.package_name() == PACKAGE);
-    let tags = services.map(|service| {
-        with_description(
-            json!({ "name": service.name() }),
-            comment(&service.parent_file(), service.path()),
-        )
-    });
-    let reads = json!({
-        "name": reads::TAG,
-        "description": "Reads that every member answers, also without a leader.",
-    });
-
     let error = json!({
         "description": "The request failed. 503 means that no leader answered, or an agent, Kong \
             or member that the request needs; a change may have taken effect.",
@@ -72,7 +57,7 @@ fn document() -> Value {
             "description": INTRODUCTION,
         },
         "servers": [{ "url": "/" }],
-        "tags": tags.chain([reads]).collect::<Vec<_>>(),
+        "tags": list_tags(),
         "paths": paths,
         "components": {
             "schemas": schemas.into_components(),
@@ -88,12 +73,30 @@ fn document() -> Value {
     })
 }
 
+/// One tag for each gRPC service, and one for all `GET` routes.
+fn list_tags() -> Vec<Value> {
+    let services = POOL
+        .services()
+        .filter(|service| service.package_name() == PACKAGE);
+    let tags = services.map(|service| {
+        with_description(
+            json!({ "name": service.name() }),
+            comment(&service.parent_file(), service.path()),
+        )
+    });
+    let reads = json!({
+        "name": reads::TAG,
+        "description": "Reads that every member answers, also without a leader.",
+    });
+    tags.chain([reads]).collect()
+}
+
 /// Describes the `POST` that calls a gRPC method.
 fn describe_method(method: &Method, schemas: &mut Schemas) -> Value {
     let descriptor = &method.descriptor;
     let service = descriptor.parent_service();
     let description = comment(&descriptor.parent_file(), descriptor.path());
-    let mut operation = operation(
+    let mut operation = build_operation(
         service.name(),
         descriptor.name(),
         &description,
@@ -157,7 +160,7 @@ fn describe_read(route: &ReadRoute, schemas: &mut Schemas) -> Value {
     let rule = table::find(&format!("GET {}", route.path)).expect("every route has a row");
     let message = POOL.get_message_by_name(&format!("{PACKAGE}.{}", route.response));
     let schema = schemas.response(&message.expect("every route answers with a message"));
-    let mut operation = operation(
+    let mut operation = build_operation(
         reads::TAG,
         route.name,
         route.description,
@@ -165,6 +168,7 @@ fn describe_read(route: &ReadRoute, schemas: &mut Schemas) -> Value {
         json_response(route.response, schema),
     );
 
+    // For example, `/api/v1/nodes/{id}` has the parameter `id`.
     let in_path = route
         .path
         .split('/')
@@ -183,20 +187,19 @@ fn describe_read(route: &ReadRoute, schemas: &mut Schemas) -> Value {
 }
 
 /// An OpenAPI operation object, with the credentials that `rule` requires.
-fn operation(
+fn build_operation(
     tag: &str,
     name: &str,
     description: &str,
     rule: &AccessRule,
     response: Value,
 ) -> Value {
-    let (access, security) = match rule.role {
-        _ if rule.open => ("Needs no credentials.".into(), json!([])),
-        Some(role) => (
-            format!("Needs the role `{role}`."),
-            json!([{ "token": [] }]),
-        ),
-        None => ("Needs the client certificate of a node.".into(), json!([])),
+    let (access, security) = if rule.open {
+        ("Needs no credentials.".to_owned(), json!([]))
+    } else if let Some(role) = rule.role {
+        (format!("Needs the role `{role}`."), json!([{ "token": [] }]))
+    } else {
+        ("Needs the client certificate of a node.".to_owned(), json!([]))
     };
     let error = json!({ "$ref": "#/components/responses/Error" });
     json!({

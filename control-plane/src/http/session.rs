@@ -18,6 +18,7 @@ use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
+use super::cookie::Sessions;
 use super::errors::{fault_response, status_of, wants_html};
 use super::page::frame;
 use super::state::{Context, HandlerState};
@@ -37,7 +38,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
     cookies::find_all(headers, name).next()
 }
 
-/// The token behind the browser's session.
+/// The access token that the person logged in with, which is encrypted in the session cookie.
 fn session_token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
     shared
         .sessions
@@ -71,7 +72,6 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
     };
 
     let peer = request.extensions().get::<ConnectionPeer>().cloned();
-    let session = cookie(request.headers(), SESSION_COOKIE).map(str::to_owned);
     // Only the dashboard's routes accept the cookie.
     let token = if rule.browsers {
         session_token(&shared, request.headers())
@@ -88,28 +88,37 @@ pub(super) async fn admit(State(shared): Context, mut request: Request, next: Ne
     };
 
     if rule.browsers {
-        let session = match (&session, &token) {
-            (Some(cookie), Some(token)) => Some(BrowserSession { cookie, token }),
-            _ => None,
-        };
-        let viewer = Viewer::new(&caller, request.headers(), session);
+        let viewer = identify_viewer(&caller, request.headers(), token.as_deref());
         request.extensions_mut().insert(viewer);
     }
     request.extensions_mut().insert(caller.clone());
     let response = next.run(request).await;
 
-    let is_stream = response
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|content_type| content_type == "text/event-stream");
     match permit {
-        Some(permit) if is_stream => {
+        Some(permit) if is_event_stream(&response) => {
             end_on_revocation(response, authorizer.clone(), caller, permit)
         }
         _ => response,
     }
 }
 
+/// Describes the caller for the dashboard's pages. `token` comes from the session cookie.
+fn identify_viewer(caller: &Caller, headers: &HeaderMap, token: Option<&str>) -> Viewer {
+    let session = match (cookie(headers, SESSION_COOKIE), token) {
+        (Some(cookie), Some(token)) => Some(BrowserSession { cookie, token }),
+        _ => None,
+    };
+    Viewer::new(caller, headers, session)
+}
+
+fn is_event_stream(response: &Response) -> bool {
+    response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| content_type == "text/event-stream")
+}
+
+/// Finds the rule that says who may call a route.
 fn find_rule(method: &Method, route: &str) -> Option<&'static AccessRule> {
     let method = if method == Method::HEAD {
         &Method::GET
@@ -150,11 +159,12 @@ fn reject(
 ) -> Response {
     let headers = request.headers();
     let is_browser = rule.browsers && wants_html(headers);
-    let is_page = is_browser || rule.endpoint == "GET /";
+    // The start page offers the login form even to a client that does not ask for HTML.
+    let can_show_login = is_browser || rule.endpoint == "GET /";
     let needs_login = fault.code.class() == Class::Unauthenticated
         && !headers.contains_key(header::AUTHORIZATION);
 
-    if is_page && needs_login {
+    if can_show_login && needs_login {
         // The form says why a session no longer works: its token was rejected, or it has ended.
         let error = match (token, cookie(headers, SESSION_COOKIE)) {
             (Some(_), _) => fault.message.as_str(),
@@ -195,6 +205,7 @@ fn set_cookie_value(name: &str, value: &str, extra_attributes: &str) -> HeaderVa
     .unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
+/// Renders the login form. `next` is the page to open afterwards, and `error` may be empty.
 fn login_page(
     assets: &Assets,
     headers: &HeaderMap,
@@ -270,19 +281,7 @@ pub(super) async fn login(
         return Redirect::to("/").into_response();
     };
 
-    let token = fields.token.trim();
-    let new_session = async {
-        check_csrf_token(&headers, LOGIN_COOKIE, &fields.form)?;
-        // A token may log in if it may read the overview.
-        let rule = table::find("GET /")
-            .ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
-        // Pass no peer and no headers, so that only the form's token can authorize the login.
-        authorizer
-            .admit(rule, None, &HeaderMap::new(), Some(token))
-            .await?;
-        sessions.begin(token).await
-    };
-    match new_session.await {
+    match begin_session(authorizer, sessions, &headers, &fields).await {
         Ok(session) => {
             let session = [(
                 header::SET_COOKIE,
@@ -298,6 +297,25 @@ pub(super) async fn login(
             status_of(&fault),
         ),
     }
+}
+
+/// Checks the login form, and returns the value of the new session's cookie.
+async fn begin_session(
+    authorizer: &Authorizer,
+    sessions: &Sessions,
+    headers: &HeaderMap,
+    fields: &Login,
+) -> Result<String, Fault> {
+    check_csrf_token(headers, LOGIN_COOKIE, &fields.form)?;
+    let token = fields.token.trim();
+    // A token may log in if it may read the overview.
+    let rule =
+        table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
+    // Pass no peer and no headers, so that only the form's token can authorize the login.
+    authorizer
+        .admit(rule, None, &HeaderMap::new(), Some(token))
+        .await?;
+    sessions.begin(token).await
 }
 
 #[derive(Deserialize)]

@@ -5,6 +5,8 @@
 //!
 //! Every member reports the whole fleet, so a sum over members counts nodes twice.
 
+mod metric;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -14,9 +16,9 @@ use kctl_shared::proto::v1::{ClusterView, NodeView, OperationView, StatusView};
 use kctl_shared::spec::Stage;
 use kctl_shared::time::Timestamp;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::DescriptorEncoder;
 
+use self::metric::{Metric, encode_single_value};
 use crate::http::state::Gauges;
 use crate::stall;
 
@@ -174,26 +176,18 @@ impl Scrape {
 
     fn encode_disks(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut disks = Vec::new();
-        for member in self
-            .view
-            .cluster
-            .iter()
-            .flat_map(|cluster| &cluster.members)
-        {
-            disks.extend(
-                member
-                    .disk
-                    .iter()
-                    .map(|disk| ("member", member.id.to_string(), disk)),
-            );
+        if let Some(ClusterView { members, .. }) = &self.view.cluster {
+            for member in members {
+                if let Some(disk) = &member.disk {
+                    disks.push(("member", member.id.to_string(), disk));
+                }
+            }
         }
         if self.per_node {
             for node in &self.view.nodes {
-                disks.extend(
-                    node.disks
-                        .iter()
-                        .map(|disk| ("node", node.id.clone(), disk)),
-                );
+                for disk in &node.disks {
+                    disks.push(("node", node.id.clone(), disk));
+                }
             }
         }
 
@@ -399,81 +393,11 @@ fn count_other_releases<'a>(view: &'a StatusView, enabled: &mut Metric<'a, 3>) {
     }
 }
 
+/// An *ephemeral* node, such as a container, leaves without approval, so a lost one counts as gone.
 fn is_departing(node: &NodeView) -> bool {
     node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
 }
 
 fn unix_seconds(time: Option<prost_types::Timestamp>) -> Option<u64> {
     u64::try_from(time?.seconds).ok()
-}
-
-/// Encodes a gauge without labels.
-fn encode_single_value(
-    out: &mut DescriptorEncoder<'_>,
-    name: &str,
-    help: &str,
-    value: u64,
-) -> fmt::Result {
-    let mut metric = Metric::gauge(name, help, []);
-    metric.push([], value);
-    metric.encode(out)
-}
-
-/// A metric with `N` labels, whose values are borrowed from the view.
-struct Metric<'a, const N: usize> {
-    kind: MetricType,
-    name: &'a str,
-    help: &'a str,
-    label_names: [&'a str; N],
-    /// The label values and the number of each sample.
-    samples: Vec<([&'a str; N], u64)>,
-}
-
-impl<'a, const N: usize> Metric<'a, N> {
-    fn gauge(name: &'a str, help: &'a str, label_names: [&'a str; N]) -> Self {
-        Self {
-            kind: MetricType::Gauge,
-            name,
-            help,
-            label_names,
-            samples: Vec::new(),
-        }
-    }
-
-    fn counter(name: &'a str, help: &'a str, label_names: [&'a str; N]) -> Self {
-        Self {
-            kind: MetricType::Counter,
-            ..Self::gauge(name, help, label_names)
-        }
-    }
-
-    fn push(&mut self, labels: [&'a str; N], value: u64) {
-        self.samples.push((labels, value));
-    }
-
-    /// Merges samples with equal labels by adding their values.
-    fn sum_by_labels(mut self) -> Self {
-        let mut sums = BTreeMap::<_, u64>::new();
-        for (labels, value) in self.samples {
-            *sums.entry(labels).or_default() += value;
-        }
-        self.samples = sums.into_iter().collect();
-        self
-    }
-
-    /// Of samples with equal labels only the last is kept, because Prometheus rejects a whole
-    /// scrape with a duplicate.
-    fn encode(self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let mut metric = out.encode_descriptor(self.name, self.help, None, self.kind)?;
-        let names = self.label_names;
-        for (labels, value) in BTreeMap::from_iter(self.samples) {
-            let pairs: [_; N] = std::array::from_fn(|i| (names[i], labels[i]));
-            let mut sample = metric.encode_family(&pairs)?;
-            match self.kind {
-                MetricType::Counter => sample.encode_counter::<NoLabelSet, _, u64>(&value, None)?,
-                _ => sample.encode_gauge(&value)?,
-            }
-        }
-        Ok(())
-    }
 }

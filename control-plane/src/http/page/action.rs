@@ -69,8 +69,9 @@ pub(super) struct Preview {
     command: String,
     /// The page that the button was on.
     back: String,
-    /// The facts of the plan that must not change between preview and confirmation, as any text.
-    /// The form carries its hash. If the hash differs later, the person gets a new preview.
+    /// The facts that the person agrees to, such as the release's digest and the target nodes. This
+    /// text is never shown. The form carries its hash, and a confirmation with another hash gets a
+    /// new preview.
     terms: String,
     needs_reason: bool,
     /// A name that the person has to type.
@@ -82,8 +83,8 @@ pub(super) struct Preview {
 struct PreviewPage<'a> {
     preview: &'a Preview,
     verb: &'a str,
-    /// See [`crate::http::viewer::Viewer::csrf_token`].
     csrf_token: &'a str,
+    /// Hash of [`Preview::terms`].
     terms: String,
     reason: &'a str,
     /// Why the last confirmation was rejected; empty in the first preview.
@@ -155,6 +156,7 @@ pub(super) async fn preview<A: Action>(request: PageRequest) -> Response {
 }
 
 async fn render_preview<A: Action>(request: &PageRequest) -> Result<Content, Fault> {
+    // A CSRF token is derived from a session or from the header that `kctl dashboard` sends.
     if request.viewer.csrf_token.is_empty() {
         let message = "in a cluster without credentials, the buttons work only through kctl";
         return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl dashboard"));
@@ -211,7 +213,7 @@ fn request_id() -> String {
     uuid::Uuid::now_v7().to_string()
 }
 
-/// The nodes of a step: a few by name, and the number of the others.
+/// For the template: a few nodes of the step by name, and the number of the others.
 fn nodes_of(step: &StepView) -> String {
     let mut nodes: Vec<&str> = step.nodes.iter().map(|node| node.node.as_str()).collect();
     alphanumeric_sort::sort_str_slice(&mut nodes);

@@ -11,7 +11,13 @@ pub(super) struct Advice {
 }
 
 impl Advice {
-    /// Splits `text` at its commands, and drops the backticks around them.
+    /// Splits `text` at its commands, and drops the backticks around them. For example,
+    /// `to roll back: kctl operation abort 1; then wait` has these parts:
+    ///
+    /// ```text
+    /// ("to roll back: ", "kctl operation abort 1")
+    /// ("; then wait",    "")
+    /// ```
     pub fn new(text: &str) -> Self {
         let mut parts: Vec<(String, String)> = Vec::new();
         let mut position = 0;
@@ -54,10 +60,13 @@ impl Advice {
 /// `text` up to the clause that has its first command. Returns all of `text` if it has no command,
 /// or has one in its first clause.
 pub(super) fn before_commands(text: &str) -> &str {
-    let clause = find_commands(text)
-        .next()
-        .and_then(|command| text[..command.range.start].rfind("; "));
-    &text[..clause.unwrap_or(text.len())]
+    let Some(command) = find_commands(text).next() else {
+        return text;
+    };
+    match text[..command.range.start].rsplit_once("; ") {
+        Some((earlier_clauses, _)) => earlier_clauses,
+        None => text,
+    }
 }
 
 #[cfg(test)]

@@ -50,8 +50,8 @@ impl<'a> Attention<'a> {
         }
     }
 
-    /// Drops the commands from the problems of operations, for a page whose cards show them
-    /// already.
+    /// Drops the suggested commands from the messages about waiting operations. The overview shows
+    /// these commands beside each operation already.
     pub fn without_operation_commands(mut self) -> Self {
         for row in self.rows.iter_mut().filter(|row| row.operation.is_some()) {
             row.message = Advice::new(&clip(before_commands(&row.problem.message)));
@@ -65,6 +65,8 @@ impl<'a> Attention<'a> {
 }
 
 impl<'a> Row<'a> {
+    /// Whether the template links the problem's nodes to their pages.
+    ///
     /// A container that did not start never became a node, so it has no page.
     fn has_node_pages(&self) -> bool {
         self.problem.code != Code::START_FAILED

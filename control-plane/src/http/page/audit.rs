@@ -60,14 +60,22 @@ fn is_by_machine(record: &AuditRecord) -> bool {
     record.who == CONTROL_PLANE || record.who.starts_with("node/")
 }
 
+/// Whether the page hides the records of machines. The parameter `by` is `people`, `all` or absent.
+fn shows_only_people(query: &Parameters) -> bool {
+    match query.by.as_str() {
+        "people" => true,
+        // By default they are hidden, unless the viewer searches for an author.
+        "" => query.who.trim().is_empty(),
+        _ => false,
+    }
+}
+
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let query = &request.query;
     let log = request.reads().audit(&AuditRequest::default());
     let dropped = log.count.saturating_sub(log.records.len() as u64);
 
-    // `by` is "people", "all" or absent. If it is absent, the records of machines show only in a
-    // search for an author (`who`).
-    let only_people = query.by == "people" || (query.by.is_empty() && query.who.trim().is_empty());
+    let only_people = shows_only_people(query);
     let (hidden, shown): (Vec<_>, Vec<_>) = log
         .records
         .into_iter()

@@ -125,23 +125,13 @@ impl<'a> Chart<'a> {
         if highest == 0 {
             return None;
         }
-        let mut columns = Vec::new();
-        for (index, errors) in errors_by_column.into_iter().enumerate() {
-            if errors > 0 {
-                columns.push(Column {
-                    x: index as u64 * WIDTH / COLUMNS,
-                    height: (errors.saturating_mul(HEIGHT) / highest).max(MIN_COLUMN_HEIGHT),
-                    errors,
-                });
-            }
-        }
 
         Some(Self {
             operation,
             from: Moment::at(axis.from),
             to: Moment::at(axis.to),
             column_duration: format_duration(axis.column_ms),
-            columns,
+            columns: draw_columns(errors_by_column, highest),
             highest,
             rollout: axis.area(rollout.start, rollout.end),
             unknown: axis.area(axis.from, history.since),
@@ -153,6 +143,21 @@ impl<'a> Chart<'a> {
             ],
         })
     }
+}
+
+/// Draws the columns that have errors. One with `highest` errors fills the height of the chart.
+fn draw_columns(errors_by_column: Vec<u64>, highest: u64) -> Vec<Column> {
+    let mut columns = Vec::new();
+    for (index, errors) in errors_by_column.into_iter().enumerate() {
+        if errors > 0 {
+            columns.push(Column {
+                x: index as u64 * WIDTH / COLUMNS,
+                height: (errors.saturating_mul(HEIGHT) / highest).max(MIN_COLUMN_HEIGHT),
+                errors,
+            });
+        }
+    }
+    columns
 }
 
 fn slot_start(time: u64) -> u64 {
@@ -187,7 +192,8 @@ fn load_errors(
     let former_errors = history.query(group, plugin, former_version, axis.from..rollout.start);
     errors.slots.extend(former_errors.slots);
 
-    // After a rollback, later errors of the release belong to another attempt.
+    // A failed operation was rolled back. If its release threw errors later, another operation had
+    // installed it again.
     if operation.error.is_some() {
         errors.slots.retain(|(at, _)| *at < rollout.end);
     }
@@ -202,7 +208,7 @@ fn sum_errors(history: &ErrorSlots, period: Range<u64>) -> u64 {
         .fold(0, |sum, (_, errors)| sum.saturating_add(*errors))
 }
 
-/// `None` if the period ends before the history begins, or lies in the future.
+/// `None` if the period ends before the history begins (`since`), or lies in the future.
 fn total(history: &ErrorSlots, period: Range<u64>, now: u64) -> Option<Total> {
     if period.end <= history.since || period.start >= now {
         return None;

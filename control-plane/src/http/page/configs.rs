@@ -25,7 +25,8 @@ use crate::plugin_config::parse_entry;
 
 const MAX_ROWS: usize = 50;
 
-/// A live page reads the configurations again when one of these values changes.
+/// An open page is rendered again after every change of the cluster. Reading from Kong is too
+/// expensive for that, so the answers are cached until they are old or one of these values changes.
 #[derive(Clone, PartialEq)]
 struct CacheKey {
     group: Option<GroupView>,
@@ -101,47 +102,49 @@ impl ConfigsSource {
                 .get(key, history_client.history(history_request)),
         );
 
-        let plugin_configs = match list {
-            Ok(list) => select_configs(list, &request.name),
+        let plugin = &request.name;
+        let (rows, more) = match list {
+            Ok(list) => {
+                let configs = select_configs(list, plugin);
+                let more = configs.len().saturating_sub(MAX_ROWS);
+                let rows: Vec<Row> = configs.into_iter().take(MAX_ROWS).map(Row::new).collect();
+                (Ok(rows), more)
+            }
+            Err(fault) => (Err(fault.clone()), 0),
+        };
+        let drift = match history {
+            Ok(history) => select_drift(history, plugin),
             Err(_) => Vec::new(),
         };
-        let rows = plugin_configs
-            .iter()
-            .take(MAX_ROWS)
-            .map(|view| Row::new(view))
-            .collect();
-
-        let command = SuggestedCommand::new("config list")
-            .arg(&request.name)
-            .group(group);
+        let command = SuggestedCommand::new("config list").arg(plugin).group(group);
         Configs {
-            // If the list failed, the page shows its fault in place of the rows.
-            rows: list.as_ref().map(|_| rows).map_err(Clone::clone),
-            more: plugin_configs.len().saturating_sub(MAX_ROWS),
-            // `history` is a `Result`: if that call failed, the page shows no drift.
-            drift: history
-                .iter()
-                .flat_map(|history| &history.drift)
-                .filter(|line| mentions_plugin(line, &request.name))
-                .cloned()
-                .collect(),
+            rows,
+            more,
+            drift,
             command: Advice::new(&command.to_string()),
         }
     }
 }
 
+/// The response describes the drift of the whole group. Returns the sentences about `plugin`.
+fn select_drift(history: &ConfigHistoryResponse, plugin: &str) -> Vec<String> {
+    history
+        .drift
+        .iter()
+        .filter(|sentence| mentions_plugin(sentence, plugin))
+        .cloned()
+        .collect()
+}
+
 /// Returns the configurations of `plugin`, beginning with those that need attention.
 fn select_configs<'a>(list: &'a ListConfigsResponse, plugin: &str) -> Vec<&'a ConfigView> {
-    let mut selected = Vec::new();
-    for view in &list.configs {
-        if let Some(config) = &view.config
-            && config.plugin == plugin
-        {
-            selected.push(view);
-        }
-    }
-    selected.sort_by_key(|view| !needs_attention(view));
-    selected
+    let (mut first, rest): (Vec<_>, Vec<_>) = list
+        .configs
+        .iter()
+        .filter(|view| view.config.as_ref().is_some_and(|config| config.plugin == plugin))
+        .partition(|view| needs_attention(view));
+    first.extend(rest);
+    first
 }
 
 /// Whether kctl manages the configuration, and it is not in sync with Kong.

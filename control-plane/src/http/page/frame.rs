@@ -132,18 +132,13 @@ impl Content {
         path: &str,
         updates: Updates,
     ) -> Response {
-        // In reverse, because every path starts with the first section's `/`.
-        let section = SECTIONS
-            .iter()
-            .rev()
-            .find(|(_, address)| path.starts_with(address));
         let frame = Frame {
             assets: &shared.assets,
             member: shared.state.member,
             version: shared.state.version,
             viewer,
             sections: &SECTIONS,
-            section: section.map_or("", |(_, address)| address),
+            section: find_section(path),
             is_live: updates == Updates::Live,
             main: self.main(shared),
         };
@@ -151,18 +146,33 @@ impl Content {
     }
 }
 
-/// Responds with the whole page, or with `?live` with a stream of its main part.
-pub(super) async fn show(mut request: PageRequest, mut page: impl Page) -> Response {
-    if request.query.live.is_none() {
-        let content = Content::or_error_page(page.render(&request).await);
-        return content.to_response(
-            &request.shared,
-            &request.viewer,
-            request.uri.path(),
-            Updates::Live,
-        );
-    }
+/// The address of the section that `path` is in, such as `/nodes` for `/nodes/kong-1`.
+fn find_section(path: &str) -> &'static str {
+    // In reverse, because every path starts with the first section's `/`.
+    SECTIONS
+        .into_iter()
+        .rev()
+        .find(|(_, address)| path.starts_with(*address))
+        .map_or("", |(_, address)| address)
+}
 
+/// Responds with the whole page. Its script then requests the same address with `?live`, and gets a
+/// stream of the main part.
+pub(super) async fn show(request: PageRequest, mut page: impl Page) -> Response {
+    if request.query.live.is_some() {
+        return stream_main_part(request, page);
+    }
+    let content = Content::or_error_page(page.render(&request).await);
+    content.to_response(
+        &request.shared,
+        &request.viewer,
+        request.uri.path(),
+        Updates::Live,
+    )
+}
+
+/// Sends the main part as a server-sent event whenever its HTML has changed.
+fn stream_main_part(mut request: PageRequest, mut page: impl Page) -> Response {
     let shared = request.shared.clone();
     let views = sse::watch_views(&shared, Some(REFRESH_INTERVAL));
     let fragments = async_stream::stream! {
@@ -200,6 +210,7 @@ pub(in crate::http) fn error_page(shared: &HandlerState, fault: &Fault) -> Respo
     )
 }
 
+/// Renders the main part without the frame.
 pub(super) async fn fragment(page: &mut impl Page, request: &PageRequest) -> String {
     Content::or_error_page(page.render(request).await)
         .main(&request.shared)

@@ -1,5 +1,6 @@
 //! The table with one row for each node and one column for each plugin. A cell shows the plugin's
-//! state as the node last reported it.
+//! state as the node last reported it. A [`Reach`] is a plugin in one group, with the number of
+//! nodes that run it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,15 +58,8 @@ impl<'a> Matrix<'a> {
         let mut installed = Reach::all(&view.plugins, &view.nodes);
         installed.retain(|reach| groups.contains(&reach.plugin.group));
 
-        // The selected plugin and the least healthy ones get the columns, in alphabetical order.
         let ranks = rank_by_worst_state(&installed, nodes);
-        let mut names: Vec<&str> = ranks.keys().copied().collect();
-        names.sort_by_key(|name| {
-            let is_selected = *name == selected_plugin;
-            (std::cmp::Reverse(is_selected), ranks[name])
-        });
-        names.truncate(MAX_COLUMNS);
-        names.sort_unstable();
+        let names = choose_columns(&ranks, selected_plugin);
 
         Self {
             columns: names
@@ -81,6 +75,28 @@ impl<'a> Matrix<'a> {
             has_nodes: !view.nodes.is_empty(),
         }
     }
+}
+
+/// A plugin's claim to a column; the lowest comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ColumnPriority {
+    Selected,
+    ByRank(u8),
+}
+
+/// Chooses the selected plugin and the least healthy ones. Returns them in alphabetical order.
+fn choose_columns<'a>(ranks: &BTreeMap<&'a str, u8>, selected_plugin: &str) -> Vec<&'a str> {
+    let mut names: Vec<&'a str> = ranks.keys().copied().collect();
+    names.sort_by_key(|name| {
+        if *name == selected_plugin {
+            ColumnPriority::Selected
+        } else {
+            ColumnPriority::ByRank(ranks[name])
+        }
+    });
+    names.truncate(MAX_COLUMNS);
+    names.sort_unstable();
+    names
 }
 
 /// Maps each plugin's name to the [`urgency`] of its worst state on `nodes`. Lower is worse.

@@ -35,13 +35,14 @@ const MAX_EVENTS: usize = 50;
 /// Running operations that get a card. The events list the others too.
 const MAX_RUNNING: usize = 5;
 
+/// The cache that an open page keeps between its updates.
 #[derive(Default)]
 pub(super) struct Node {
     /// The details that the status view lacks, which come from the leader.
     detail: Cached<DetailKey, NodeView>,
 }
 
-/// Changes when Kong reloads or starts, and the node's details with it.
+/// The cached details are read again when one of these values changes, as after a reload of Kong.
 #[derive(PartialEq)]
 struct DetailKey {
     reloads: u64,
@@ -97,16 +98,6 @@ impl Page for Node {
         });
         let detail = self.detail.get(key, call).await;
 
-        let verb = if node.hold.is_some() {
-            "unhold"
-        } else {
-            "hold"
-        };
-        let buttons = if request.viewer.may_change(&node.group) {
-            Buttons(vec![(verb, format!("{}/{verb}", link::node(&node.id)))])
-        } else {
-            Buttons::default()
-        };
         let problems = request
             .view
             .attention
@@ -115,16 +106,29 @@ impl Page for Node {
         let page = NodePage {
             node,
             kong: kong_state(node),
-            buttons,
+            buttons: hold_button(request, node),
             attention: Attention::new(problems),
             running: list_running(request, &node.id),
             detail,
-            events: events(request, &node.id),
+            events: list_events(request, &node.id),
         };
         let symbol = StateBadge::new(&node.state).symbol;
         let title = format!("{} {} {}", symbol, node.id, node.state);
         Ok(Content::new(title, &page))
     }
+}
+
+/// While a node is on hold, kctl begins no change on it.
+fn hold_button(request: &PageRequest, node: &NodeView) -> Buttons {
+    if !request.viewer.may_change(&node.group) {
+        return Buttons::default();
+    }
+    let verb = if node.hold.is_some() {
+        "unhold"
+    } else {
+        "hold"
+    };
+    Buttons(vec![(verb, format!("{}/{verb}", link::node(&node.id)))])
 }
 
 fn list_running<'a>(request: &'a PageRequest, node: &str) -> Vec<RunningOperation<'a>> {
@@ -156,9 +160,8 @@ fn describe_progress(operation: &OperationView, node: &str) -> String {
     let mut steps = list_steps(operation, node);
     // Leave out the steps that ended before the node had finished them.
     steps.retain(|(step, part)| {
-        part.finished_at.is_some()
-            || step.phase == StepPhase::Running
-            || step.phase == StepPhase::Pending
+        let is_step_open = step.phase == StepPhase::Running || step.phase == StepPhase::Pending;
+        is_step_open || part.finished_at.is_some()
     });
     let unfinished = steps.iter().find(|(_, part)| part.finished_at.is_none());
     match unfinished.or(steps.last()) {
@@ -177,6 +180,7 @@ fn summarize_operation(operation: &OperationView, node: &str) -> Event {
         code: String::new(),
         message: operation.reason.clone(),
     };
+    // A node is *excused* if the operation went on without it.
     let setback = list_steps(operation, node)
         .into_iter()
         .find(|(_, part)| part.status == NodeResult::Failed || part.status == NodeResult::Excused);
@@ -194,10 +198,25 @@ fn summarize_operation(operation: &OperationView, node: &str) -> Event {
 }
 
 /// What operations and people did to the node, newest first.
-fn events(request: &PageRequest, node: &str) -> Vec<Event> {
-    let mut events = Vec::new();
+fn list_events(request: &PageRequest, node: &str) -> Vec<Event> {
+    let mut events = list_audit_events(request, node);
 
-    // Changes outside of operations come from the audit log, without the leader's bookkeeping.
+    // Only the running operations and the newest ended ones still list all their nodes.
+    let limit = DETAILED_OPERATIONS + request.view.operations.len();
+    for operation in request.reads().operation_outlines(limit, Some(node)) {
+        events.push(summarize_operation(&operation, node));
+    }
+
+    // The audit log is oldest first. Reversing it keeps its records with equal times newest first.
+    events.reverse();
+    events.sort_by_key(|event| Reverse(millis(&event.at)));
+    events.truncate(MAX_EVENTS);
+    events
+}
+
+/// The node's changes outside of operations, such as a hold, without the leader's bookkeeping.
+fn list_audit_events(request: &PageRequest, node: &str) -> Vec<Event> {
+    let mut events = Vec::new();
     let records = request.reads().audit(&AuditRequest::default()).records;
     for record in records
         .into_iter()
@@ -213,16 +232,5 @@ fn events(request: &PageRequest, node: &str) -> Vec<Event> {
             message: format!("{} {}", record.detail, record.reason),
         });
     }
-
-    // The others come from the running operations, and the ended ones that still have details.
-    let limit = DETAILED_OPERATIONS + request.view.operations.len();
-    for operation in request.reads().operation_outlines(limit, Some(node)) {
-        events.push(summarize_operation(&operation, node));
-    }
-
-    // Reverse before the stable sort, so that events with the same time are newest first too.
-    events.reverse();
-    events.sort_by_key(|event| Reverse(millis(&event.at)));
-    events.truncate(MAX_EVENTS);
     events
 }

@@ -67,11 +67,11 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
 
     // The counts by state ignore the state filter, so that they can link to the other states.
     let in_any_state = filter_nodes(view, query);
-    let found = in_any_state
+    let matching_nodes = in_any_state
         .iter()
         .copied()
         .filter(|node| matches_filter(&query.state, &node.state));
-    let (nodes, paging) = Paging::paginate(sort_by_urgency(view, found), PAGE_SIZE, request);
+    let (nodes, paging) = Paging::paginate(sort_by_urgency(view, matching_nodes), PAGE_SIZE, request);
 
     let other_filters = [
         ("name", query.name.as_str()),
@@ -161,11 +161,8 @@ fn rank_by_state(node: &NodeView) -> Rank {
     }
 }
 
-/// Sorts nodes by their worst problem or state, and then in natural order: kong-2 before kong-10.
-pub(super) fn sort_by_urgency<'a>(
-    view: &StatusView,
-    nodes: impl Iterator<Item = &'a NodeView>,
-) -> Vec<&'a NodeView> {
+/// Maps the id of each node with problems to the rank of its worst one.
+fn rank_by_worst_problem(view: &StatusView) -> HashMap<&String, Rank> {
     let mut worst_problems = HashMap::new();
     for problem in &view.attention {
         let rank = Rank {
@@ -179,7 +176,15 @@ pub(super) fn sort_by_urgency<'a>(
                 .or_insert(rank);
         }
     }
+    worst_problems
+}
 
+/// Sorts nodes by their worst problem or state, and then in natural order: kong-2 before kong-10.
+pub(super) fn sort_by_urgency<'a>(
+    view: &StatusView,
+    nodes: impl Iterator<Item = &'a NodeView>,
+) -> Vec<&'a NodeView> {
+    let worst_problems = rank_by_worst_problem(view);
     let mut ranked = Vec::new();
     for node in nodes {
         let mut rank = rank_by_state(node);

@@ -4,13 +4,15 @@
 //! An operation is a list of *steps*, each with its nodes. A step of the kind `Enable` loads the
 //! plugin on one batch of nodes, a *wave*.
 
+mod actions;
+
 use std::collections::BTreeMap;
 
 use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::describe_rollback;
-use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
+use kctl_shared::operation::{NodeResult, StepKind, StepPhase};
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::{operation_log, plural};
@@ -41,6 +43,7 @@ pub(super) struct OperationCard<'a> {
     buttons: Buttons,
     /// What a failed operation has left behind.
     rolled_back: Option<String>,
+    /// Compares the traffic on the former and the new release.
     evidence: Evidence<'a>,
     /// The step that runs, in words.
     step: String,
@@ -67,28 +70,29 @@ struct Wait<'a> {
 
 impl Progress {
     fn new(operation: &OperationView) -> Self {
-        // During the waves, count only their nodes. The quick earlier steps, such as copying the
-        // files, would make the bar look nearly full.
-        let is_enabling = current_step(operation).is_some_and(|step| step.name == StepKind::Enable);
-        let mut steps: Vec<&StepView> = operation
+        let steps = operation
             .steps
             .iter()
-            .filter(|step| step.phase != StepPhase::Skipped)
-            .collect();
+            .filter(|step| step.phase != StepPhase::Skipped);
+        let is_enabling = current_step(operation).is_some_and(|step| step.name == StepKind::Enable);
         if is_enabling {
-            steps.retain(|step| step.name == StepKind::Enable && step.phase != StepPhase::Failed);
+            // During the waves, count only their nodes. The quick earlier steps, such as copying
+            // the files, would make the bar look nearly full.
+            let waves = steps
+                .filter(|step| step.name == StepKind::Enable && step.phase != StepPhase::Failed);
+            Self::count_nodes(waves.collect(), "node", "changed")
+        } else {
+            Self::count_nodes(steps.collect(), "node step", "verified")
         }
+    }
 
+    /// Counts the nodes of `steps`. `noun` and `verb` form the unit, as in "nodes changed".
+    fn count_nodes(steps: Vec<&StepView>, noun: &str, verb: &str) -> Self {
         // To save space, a step may have dropped the details of nodes. `forgotten` counts those.
         let total: usize = steps
             .iter()
             .map(|step| step.nodes.len() + step.forgotten as usize)
             .sum();
-        let (noun, verb) = if is_enabling {
-            ("node", "changed")
-        } else {
-            ("node step", "verified")
-        };
         Self {
             bar: build_progress_bar(&steps),
             done: steps.into_iter().map(verified_count).sum(),
@@ -106,13 +110,12 @@ fn build_progress_bar(steps: &[&StepView]) -> Bar {
         .flat_map(|step| &step.nodes)
         .map(|node| node.status.as_str());
     let counts_worst_first = badge::count(statuses);
-    let mut segments: Vec<_> = counts_worst_first
+    let (not_begun, mut segments): (Vec<_>, Vec<_>) = counts_worst_first
         .iter()
         .rev()
         .map(|(badge, count)| (badge.tone, *count))
-        .collect();
-    // The sort is stable, so it only moves the idle segments to the end.
-    segments.sort_by_key(|(tone, _)| *tone == Tone::Idle);
+        .partition(|(tone, _)| *tone == Tone::Idle);
+    segments.extend(not_begun);
     Bar::shares(&segments)
 }
 
@@ -127,7 +130,7 @@ impl<'a> OperationCard<'a> {
             duration: format_elapsed(&operation.created_at, &operation.finished_at),
             waits: group_waits(operation),
             buttons: if may_change {
-                buttons(operation, request)
+                actions::choose_buttons(operation, request)
             } else {
                 Buttons::default()
             },
@@ -187,15 +190,22 @@ pub(super) fn verified_count(step: &StepView) -> usize {
     step.nodes_with(NodeResult::Verified).count() + forgotten
 }
 
-/// Groups the waits by reason. Nodes that are merely in progress come last.
+/// The order of the reasons on the card: obstacles by code, and then nodes that are just busy.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum WaitOrder<'a> {
+    Obstacle(&'a str),
+    InProgress,
+}
+
 fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
     for wait in &operation.waiting_on {
-        let is_in_progress = wait.reason == Code::IN_PROGRESS;
-        reasons
-            .entry((is_in_progress, &wait.reason))
-            .or_default()
-            .push(wait);
+        let order = if wait.reason == Code::IN_PROGRESS {
+            WaitOrder::InProgress
+        } else {
+            WaitOrder::Obstacle(&wait.reason)
+        };
+        reasons.entry(order).or_default().push(wait);
     }
 
     let mut waits = Vec::new();
@@ -209,63 +219,4 @@ fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
         });
     }
     waits
-}
-
-/// The verbs that make sense now, the likeliest first.
-fn buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
-    let waits_for = |codes: &[Code]| {
-        operation
-            .waiting_on
-            .iter()
-            .any(|wait| codes.contains(&Code::parse(&wait.reason)))
-    };
-    let has_failed = current_step(operation).is_some_and(|step| {
-        step.nodes
-            .iter()
-            .any(|node| node.status == NodeResult::Failed)
-    });
-
-    let verbs: &[&str] = match Phase::parse(&operation.phase) {
-        Some(Phase::Paused) if waits_for(&[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) => {
-            &["promote", "abort"]
-        }
-        Some(Phase::Paused) if has_failed && waits_for(&[Code::FAILURE_PAUSED]) => {
-            &["retry", "abort"]
-        }
-        Some(Phase::Paused) if has_failed => &["resume", "retry", "abort"],
-        Some(Phase::Paused) => &["resume", "abort"],
-        Some(Phase::Progressing) if waits_for(&[Code::BAKING]) => &["promote", "pause", "abort"],
-        Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
-        Some(Phase::Succeeded) => {
-            return Buttons(undo_button(operation, request).into_iter().collect());
-        }
-        _ => &[],
-    };
-    Buttons(
-        verbs
-            .iter()
-            .map(|verb| (*verb, format!("{}/{verb}", link::operation(&operation.id))))
-            .collect(),
-    )
-}
-
-/// The button that takes back an operation, while it is the plugin's last change.
-fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'static str, String)> {
-    let plugin = operation.plugins.first()?;
-    let history = request.reads().history(Some(&operation.group), plugin);
-    let (newest, earlier) = history.split_last()?;
-    if newest.operation != operation.id {
-        return None;
-    }
-
-    // If the plugin was absent before, there is no release to return to: offer its removal.
-    let was_absent = operation.kind != OperationKind::Remove
-        && earlier
-            .last()
-            .is_none_or(|former| former.what == OperationKind::Remove);
-    let verb = if was_absent { "remove" } else { "undo" };
-    Some((
-        verb,
-        link::plugin_subpage(plugin, &operation.group, verb, &[]),
-    ))
 }

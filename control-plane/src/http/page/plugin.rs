@@ -2,7 +2,8 @@
 //! configurations and errors.
 //!
 //! A *release* is an uploaded version of the plugin. A *revision* is an entry in the group's
-//! history of it, such as an install, an upgrade or a removal.
+//! history of it, such as an install, an upgrade or a removal. A revision is *pruned* once the
+//! files of its release were deleted, so it can be neither restored nor compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
-    OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse, RevisionView,
+    AttentionView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
+    RevisionView, StatusView,
 };
 use kctl_shared::reach::{Reach, state_on};
 
@@ -109,25 +111,29 @@ impl<'a> PluginInGroup<'a> {
         let mut history = request.reads().history(all_groups, name);
         let mut operations = request.reads().operation_outlines(usize::MAX, all_nodes);
         operations.retain(|operation| operation.plugins.contains(name));
-        let installed = || request.view.plugins.iter().filter(|p| p.name == *name);
+        let installations: Vec<&PluginView> = request
+            .view
+            .plugins
+            .iter()
+            .filter(|plugin| plugin.name == *name)
+            .collect();
 
         // Groups that still have the plugin come before those that only had it.
-        let mut known_groups = installed()
-            .map(|plugin| &plugin.group)
-            .chain(history.iter().map(|revision| &revision.group))
-            .chain(operations.iter().map(|operation| &operation.group));
-        let groups = known_groups.clone().cloned().collect();
-        let Some(group) = known_groups
+        let mut candidates: Vec<&String> = Vec::new();
+        candidates.extend(installations.iter().map(|plugin| &plugin.group));
+        candidates.extend(history.iter().map(|revision| &revision.group));
+        candidates.extend(operations.iter().map(|operation| &operation.group));
+        let groups = candidates.iter().copied().cloned().collect();
+        let group = candidates
+            .into_iter()
             .find(|group| requested_group.is_empty() || *group == requested_group)
             .cloned()
-        else {
-            return Err(not_installed(name, requested_group));
-        };
+            .ok_or_else(|| not_installed(name, requested_group))?;
 
         history.retain(|revision| revision.group == group);
         operations.retain(|operation| operation.group == group);
         Ok(Self {
-            installed: installed().find(|p| p.group == group),
+            installed: installations.into_iter().find(|plugin| plugin.group == group),
             group,
             history,
             operations,
@@ -181,20 +187,9 @@ impl Page for Plugin {
             },
             problems: problems(request, group),
             running: running.map(|operation| OperationCard::new(operation, request)),
-            failed: subject
-                .operations
-                .first()
-                .filter(|operation| operation.has_ended() && operation.error.is_some())
-                .map(|operation| OperationTable {
-                    operations: std::slice::from_ref(operation),
-                }),
+            failed: last_failure(&subject.operations),
             on_nodes: count_nodes(request, group),
-            charts: subject
-                .operations
-                .iter()
-                .take(MAX_CHARTS)
-                .filter_map(|operation| Chart::new(operation, request))
-                .collect(),
+            charts: error_charts(&subject.operations, request),
             configs,
             history: history_rows(name, &subject, may_change),
             releases: releases
@@ -203,6 +198,26 @@ impl Page for Plugin {
         };
         Ok(Content::new(name, &page))
     }
+}
+
+/// A table with only the newest operation, if that has failed.
+fn last_failure(operations: &[OperationView]) -> Option<OperationTable<'_>> {
+    let newest = operations.first()?;
+    let has_failed = newest.has_ended() && newest.error.is_some();
+    if !has_failed {
+        return None;
+    }
+    Some(OperationTable {
+        operations: std::slice::from_ref(newest),
+    })
+}
+
+fn error_charts<'a>(operations: &'a [OperationView], request: &PageRequest) -> Vec<Chart<'a>> {
+    operations
+        .iter()
+        .take(MAX_CHARTS)
+        .filter_map(|operation| Chart::new(operation, request))
+        .collect()
 }
 
 fn release_rows<'a>(
@@ -232,26 +247,38 @@ fn history_rows<'a>(
     let group = &subject.group;
     let mut rows = Vec::new();
     for (index, revision) in subject.history.iter().enumerate().rev() {
-        let previous = subject.history[..index].last();
-        let is_installed = subject.installed.is_some_and(|plugin| {
-            plugin.digest == revision.digest && plugin.method == revision.method
-        });
-        let can_restore = may_change
-            && revision.what != OperationKind::Remove
-            && !is_installed
-            && !revision.pruned;
-        let number = revision.revision.to_string();
+        let diff = match subject.history[..index].last() {
+            Some(previous) if !previous.pruned && !revision.pruned => {
+                link::diff(name, group, &previous.digest, &revision.digest)
+            }
+            _ => None,
+        };
+        let undo = if may_change && can_restore(revision, subject.installed) {
+            let number = revision.revision.to_string();
+            Some(link::plugin_subpage(name, group, "undo", &[("to", &number)]))
+        } else {
+            None
+        };
         rows.push(RevisionRow {
             revision,
             verb: revision.verb(&subject.history),
-            diff: previous
-                .filter(|previous| !previous.pruned && !revision.pruned)
-                .and_then(|previous| link::diff(name, group, &previous.digest, &revision.digest)),
-            undo: can_restore
-                .then(|| link::plugin_subpage(name, group, "undo", &[("to", &number)])),
+            diff,
+            undo,
         });
     }
     rows
+}
+
+/// Whether the revision has a release to return to, and returning would change something.
+fn can_restore(revision: &RevisionView, installed: Option<&PluginView>) -> bool {
+    if revision.what == OperationKind::Remove || revision.pruned {
+        return false;
+    }
+    match installed {
+        // The method is how the files get onto a node, for example with LuaRocks.
+        Some(plugin) => plugin.digest != revision.digest || plugin.method != revision.method,
+        None => true,
+    }
 }
 
 /// An undo takes back a removal, or returns to the release before the newest revision.
@@ -281,23 +308,25 @@ fn buttons(name: &str, subject: &PluginInGroup<'_>) -> Buttons {
 
 /// The problems of this plugin in this group.
 fn problems<'a>(request: &'a PageRequest, group: &str) -> Option<Attention<'a>> {
-    let is_in_group = |id: &String| {
-        request
-            .view
-            .nodes
-            .iter()
-            .any(|node| node.id == *id && node.group == group)
-    };
     let items: Vec<_> = request
         .view
         .attention
         .iter()
         .filter(|problem| problem.subject == request.name)
-        // A problem names no group, so its first node decides.
-        .filter(|problem| problem.nodes.first().is_none_or(is_in_group))
+        .filter(|problem| concerns_group(problem, group, &request.view))
         .take(MAX_ROWS)
         .collect();
     (!items.is_empty()).then(|| Attention::new(items))
+}
+
+/// A problem names no group, so its first node decides. One without nodes concerns every group.
+fn concerns_group(problem: &AttentionView, group: &str, view: &StatusView) -> bool {
+    let Some(first_node) = problem.nodes.first() else {
+        return true;
+    };
+    view.nodes
+        .iter()
+        .any(|node| node.id == *first_node && node.group == group)
 }
 
 fn count_nodes<'a>(request: &'a PageRequest, group: &str) -> Vec<NodeCount<'a>> {

@@ -38,50 +38,8 @@ struct Row<'a> {
 impl<'a> Quorum<'a> {
     pub fn new(cluster: Option<&'a ClusterView>, own_id: u64) -> Self {
         let members = cluster.map_or(&[][..], |c| &c.members);
-        let voters = members
-            .iter()
-            .filter(|m| m.role != MemberRole::Learner && m.role != MemberRole::Joining);
-        let majority = voters.clone().count() / 2 + 1;
-        let unreachable: Vec<_> = voters
-            .clone()
-            .filter(|m| m.state == MemberState::Unreachable)
-            .map(|m| m.id.to_string())
-            .collect();
-
-        let (verdict, explanation) = match cluster.and_then(|c| c.leader) {
-            None => (
-                StateBadge {
-                    tone: Tone::Bad,
-                    symbol: "✖",
-                    text: "no leader",
-                },
-                NO_LEADER.into(),
-            ),
-            Some(leader) if unreachable.is_empty() => (
-                StateBadge {
-                    tone: Tone::Good,
-                    symbol: "✔",
-                    text: "quorum",
-                },
-                format!(
-                    "Member {leader} leads; a change needs {majority} of {}.",
-                    plural::count(voters.count(), "voting member")
-                ),
-            ),
-            Some(leader) => (
-                StateBadge {
-                    tone: Tone::Warn,
-                    symbol: "▲",
-                    text: "quorum, members unreachable",
-                },
-                format!(
-                    "Member {leader} leads and cannot reach member {}; a change needs {majority} \
-                     of {}.",
-                    unreachable.join(", "),
-                    plural::count(voters.count(), "voting member")
-                ),
-            ),
-        };
+        let leader = cluster.and_then(|cluster| cluster.leader);
+        let (verdict, explanation) = judge_quorum(members, leader);
 
         let rows = members.iter().map(|member| Row {
             member,
@@ -96,6 +54,54 @@ impl<'a> Quorum<'a> {
             term: cluster.map_or(0, |c| c.term),
             members: rows.collect(),
         }
+    }
+}
+
+/// Returns the badge for the state of the quorum, and a sentence that explains it.
+fn judge_quorum(members: &[MemberView], leader: Option<u64>) -> (StateBadge<'static>, String) {
+    let voters = members
+        .iter()
+        .filter(|m| m.role != MemberRole::Learner && m.role != MemberRole::Joining);
+    let majority = voters.clone().count() / 2 + 1;
+    let unreachable: Vec<_> = voters
+        .clone()
+        .filter(|m| m.state == MemberState::Unreachable)
+        .map(|m| m.id.to_string())
+        .collect();
+
+    match leader {
+        None => (
+            StateBadge {
+                tone: Tone::Bad,
+                symbol: "✖",
+                text: "no leader",
+            },
+            NO_LEADER.into(),
+        ),
+        Some(leader) if unreachable.is_empty() => (
+            StateBadge {
+                tone: Tone::Good,
+                symbol: "✔",
+                text: "quorum",
+            },
+            format!(
+                "Member {leader} leads; a change needs {majority} of {}.",
+                plural::count(voters.count(), "voting member")
+            ),
+        ),
+        Some(leader) => (
+            StateBadge {
+                tone: Tone::Warn,
+                symbol: "▲",
+                text: "quorum, members unreachable",
+            },
+            format!(
+                "Member {leader} leads and cannot reach member {}; a change needs {majority} \
+                 of {}.",
+                unreachable.join(", "),
+                plural::count(voters.count(), "voting member")
+            ),
+        ),
     }
 }
 

@@ -144,13 +144,12 @@ impl PageRequest {
         let mut ended = self
             .reads()
             .operation_outlines(limit_with_running, of_any_node);
-        // The view and the state are read at different moments, so an operation may have ended in
-        // only one of them.
+        ended.retain(|operation| operation.finished_at.is_some());
+        // The status view may be older than the local state. Leave out an operation that it still
+        // shows as running, so that no page lists it twice.
         ended.retain(|operation| {
-            operation.finished_at.is_some()
-                && self
-                    .running_operations()
-                    .all(|running| running.id != operation.id)
+            self.running_operations()
+                .all(|running| running.id != operation.id)
         });
         ended.truncate(limit);
         ended

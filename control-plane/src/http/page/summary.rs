@@ -1,7 +1,8 @@
 //! Summary of the cluster: four tiles, one sentence for screen readers and the title of the browser
 //! tab.
 //!
-//! No tile is green while the list of problems contains an error.
+//! `view.attention` lists the cluster's problems, worst first. No tile is green while that list
+//! contains an error.
 
 use std::collections::BTreeSet;
 
@@ -100,8 +101,11 @@ fn headline(problem: &AttentionView) -> String {
 
 /// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.
 fn short_headline(view: &StatusView, problem: &AttentionView) -> String {
-    let waiting =
-        running(view).find(|o| problem.code == Code::OPERATION_WAITING && o.id == problem.subject);
+    let waiting = if problem.code == Code::OPERATION_WAITING {
+        running(view).find(|operation| operation.id == problem.subject)
+    } else {
+        None
+    };
     let words = match (waiting, problem.nodes.as_slice()) {
         (Some(operation), _) => format!("{} waits", operation_title(operation)),
         (None, []) => problem.code.clone(),
@@ -176,11 +180,13 @@ fn describe_unhealthy_nodes(view: &StatusView, nodes_with_errors: usize) -> Vec<
         .map(|(state, count)| format!("{count} {}", describe_state(state.text)))
         .collect();
 
+    // These Kongs would fail to start again, for example because a plugin in use is not enabled.
     let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
+    // Being lost counts as an error, but lost nodes have their remark already.
+    let has_other_errors = nodes_with_errors > count_nodes(view, &NodeState::Lost);
     if would_not_restart > 0 {
         remarks.push(format!("{would_not_restart} would not restart"));
-    } else if nodes_with_errors > count_nodes(view, &NodeState::Lost) {
-        // Lost nodes are among those with errors, but have their remark already.
+    } else if has_other_errors {
         remarks.push(format!("{nodes_with_errors} with errors"));
     }
     remarks
@@ -225,7 +231,7 @@ fn plugins_tile(view: &StatusView) -> Tile {
     // A `Reach` tells how many nodes run a plugin.
     let (changing, settled): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
         .into_iter()
-        .partition(|r| !r.plugin.operation.is_empty());
+        .partition(has_running_operation);
     let incomplete = settled
         .iter()
         .filter(|reach| reach.is_missing_somewhere())
@@ -250,6 +256,10 @@ fn plugins_tile(view: &StatusView) -> Tile {
         tone,
         symbol,
     }
+}
+
+fn has_running_operation(reach: &Reach<'_>) -> bool {
+    !reach.plugin.operation.is_empty()
 }
 
 fn operations_tile(view: &StatusView) -> Tile {

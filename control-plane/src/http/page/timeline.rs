@@ -129,7 +129,7 @@ fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String>
         Some(index) => history[..index].last()?,
         // A running operation has no revision yet.
         None if operation.finished_at.is_none() => history.last()?,
-        // A release whose rollout failed leaves the catalogue, so it has no differences to show.
+        // The rollout has failed. kctl deletes such a release, so there is nothing to compare.
         None => return None,
     };
     link::diff(
@@ -140,7 +140,7 @@ fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String>
     )
 }
 
-/// The phase of all waves of a step together.
+/// One phase for all steps of this kind, of which there is one for each wave.
 fn combined_phase(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
     let Some(last_wave) = operation.steps_of(kind).last() else {
         return StateBadge::new(StepPhase::Skipped.as_str());
@@ -194,20 +194,11 @@ impl<'a> Timeline<'a> {
     pub fn new(operation: &'a OperationView, node_filter: &str, may_change: bool) -> Self {
         let start = millis(&operation.created_at).unwrap_or_default();
         let axis = start..millis(&operation.finished_at).unwrap_or(Timestamp::now().0);
-        let stuck_nodes = operation
-            .waiting_on
+        let excuse_links = ExcuseLinks::new(operation, may_change);
+        let steps = operation
+            .steps
             .iter()
-            .filter(|wait| wait.reason != Code::IN_PROGRESS);
-        let stuck_nodes: BTreeSet<&String> = stuck_nodes.map(|wait| &wait.node).collect();
-
-        let steps = operation.steps.iter().map(|step| {
-            let is_current =
-                current_step(operation).is_some_and(|current| std::ptr::eq(current, step));
-            StepRow::new(step, &axis, node_filter, |node| {
-                let can_excuse = may_change && is_current && is_blocking(node, &stuck_nodes);
-                can_excuse.then(|| excuse_link(operation, &node.node))
-            })
-        });
+            .map(|step| StepRow::new(step, &axis, node_filter, &excuse_links));
         Self {
             start: Moment::of(&operation.created_at),
             length: format_duration(axis.end.saturating_sub(start)),
@@ -216,15 +207,47 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// Whether the node keeps its step from ending.
-fn is_blocking(node: &NodeStepView, stuck_nodes: &BTreeSet<&String>) -> bool {
-    node.status == NodeResult::Failed
-        || (node.finished_at.is_none() && stuck_nodes.contains(&node.node))
+/// Decides which nodes get a link to excuse them.
+struct ExcuseLinks<'a> {
+    operation: &'a OperationView,
+    viewer_may_change: bool,
+    /// The nodes that the operation waits for, except those that are merely busy with their step.
+    stuck_nodes: BTreeSet<&'a String>,
 }
 
-fn excuse_link(operation: &OperationView, node: &str) -> String {
-    let path = format!("{}/excuse", link::operation(&operation.id));
-    link::with_query(&path, &[("node", node)])
+impl<'a> ExcuseLinks<'a> {
+    fn new(operation: &'a OperationView, viewer_may_change: bool) -> Self {
+        let stuck_nodes = operation
+            .waiting_on
+            .iter()
+            .filter(|wait| wait.reason != Code::IN_PROGRESS)
+            .map(|wait| &wait.node)
+            .collect();
+        Self {
+            operation,
+            viewer_may_change,
+            stuck_nodes,
+        }
+    }
+
+    fn link_for(&self, step: &StepView, node: &NodeStepView) -> Option<String> {
+        if self.viewer_may_change && self.is_blocking(node) && self.is_current(step) {
+            let path = format!("{}/excuse", link::operation(&self.operation.id));
+            return Some(link::with_query(&path, &[("node", node.node.as_str())]));
+        }
+        None
+    }
+
+    /// Whether the node keeps its step from ending.
+    fn is_blocking(&self, node: &NodeStepView) -> bool {
+        let is_stuck = node.finished_at.is_none() && self.stuck_nodes.contains(&node.node);
+        is_stuck || node.status == NodeResult::Failed
+    }
+
+    fn is_current(&self, step: &StepView) -> bool {
+        // Both references point into `operation.steps`.
+        current_step(self.operation).is_some_and(|current| std::ptr::eq(current, step))
+    }
 }
 
 /// The badge of the step's phase. A step that ended with unverified nodes is shown as a warning.
@@ -261,12 +284,11 @@ fn list_nodes_by_urgency<'a>(step: &'a StepView, node_filter: &str) -> Vec<&'a N
 }
 
 impl<'a> StepRow<'a> {
-    /// `excuse` returns the link that excuses a node, if the node should have one.
     fn new(
         step: &'a StepView,
         axis: &Range<u64>,
         node_filter: &str,
-        excuse: impl Fn(&NodeStepView) -> Option<String>,
+        excuse_links: &ExcuseLinks<'_>,
     ) -> Self {
         // List the most urgent nodes, and only count the others.
         let mut nodes = list_nodes_by_urgency(step, node_filter);
@@ -282,7 +304,7 @@ impl<'a> StepRow<'a> {
                     node,
                     badge,
                     bar: Bar::span(axis, badge.tone, millis(&node.started_at), end),
-                    excuse: excuse(node),
+                    excuse: excuse_links.link_for(step, node),
                 }
             })
             .collect();

@@ -39,28 +39,15 @@ pub(super) async fn read(
         Err(e) => return Err(invalid(format!("cannot read the body: {e}")).into()),
     };
 
-    let mut messages = match (media_type(&head.headers).as_str(), method.file_field()) {
-        ("" | JSON, _) if body.is_empty() => vec![DynamicMessage::new(method.descriptor.input())],
-        (JSON, _) => parse_json(method, body).await?,
-        // curl labels the content of `--data-binary` as a form, so nearly any type counts as a
-        // file.
-        (kind, Some(file)) if !kind.starts_with("multipart/") => {
-            let mut message = DynamicMessage::new(method.descriptor.input());
-            message.set_field(&file, Value::Bytes(body));
-            vec![message]
-        }
-        (_, Some(_)) => {
-            return Err(unsupported(
-                "the file itself or JSON",
-                "curl --data-binary @FILE",
-            ));
-        }
-        (_, None) => {
-            return Err(unsupported(
-                "JSON",
-                "send Content-Type: application/json, as curl --json does",
-            ));
-        }
+    let media_type = media_type(&head.headers);
+    let may_be_json = media_type == JSON || media_type.is_empty();
+    let mut messages = if body.is_empty() && may_be_json {
+        // Without a body, all fields have their default values.
+        vec![DynamicMessage::new(method.descriptor.input())]
+    } else if media_type == JSON {
+        parse_json(method, body).await?
+    } else {
+        vec![wrap_file(method, &media_type, body)?]
     };
 
     if let Some(message) = messages.first_mut() {
@@ -69,6 +56,26 @@ pub(super) async fn read(
         }
     }
     Ok(messages)
+}
+
+/// Makes a message with the raw `body` as its file, if the method takes a file.
+fn wrap_file(method: &Method, media_type: &str, body: Bytes) -> Result<DynamicMessage, Rejection> {
+    let Some(file_field) = method.file_field() else {
+        return Err(unsupported(
+            "JSON",
+            "send Content-Type: application/json, as curl --json does",
+        ));
+    };
+    // Every other type counts as a file, because curl labels `--data-binary` as a form.
+    if media_type.starts_with("multipart/") {
+        return Err(unsupported(
+            "the file itself or JSON",
+            "curl --data-binary @FILE",
+        ));
+    }
+    let mut message = DynamicMessage::new(method.descriptor.input());
+    message.set_field(&file_field, Value::Bytes(body));
+    Ok(message)
 }
 
 /// Rejects unknown parameters: an ignored `?dry_run=true` would turn a dry run into a change.
@@ -150,16 +157,17 @@ impl<'de> Visitor<'de> for MessageArray {
 
 /// Gives a new id to a request whose `request_id` is empty, and returns it.
 pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage) -> Option<String> {
-    let mut path = method.request_id_path()?;
-    let field = path.pop()?;
-    for part in path {
-        message = message.get_field_mut(&part).as_message_mut()?;
+    // The id may be in a nested message, as in `step_in.request_id`.
+    let path = method.request_id_path()?;
+    let (id_field, parent_fields) = path.split_last()?;
+    for parent in parent_fields {
+        message = message.get_field_mut(parent).as_message_mut()?;
     }
 
-    let id = message
-        .get_field_mut(&field)
-        .as_string_mut()
-        .filter(|id| id.is_empty())?;
+    let id = message.get_field_mut(id_field).as_string_mut()?;
+    if !id.is_empty() {
+        return None;
+    }
     *id = uuid::Uuid::now_v7().to_string();
     Some(id.clone())
 }

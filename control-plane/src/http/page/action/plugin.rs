@@ -2,6 +2,8 @@
 //!
 //! Each makes the same gRPC call as `kctl plugin VERB`: first as a dry run, whose operation is the
 //! *plan* that the preview shows, and again after the person has confirmed.
+//!
+//! A *revision* is a numbered entry in the plugin's history: an install, an upgrade or a removal.
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -37,6 +39,22 @@ enum Verb {
     /// Returns to the revision with this number, or to [`PREVIOUS_REVISION`].
     Undo(u32),
     Remove,
+}
+
+impl Verb {
+    /// Parses the end of the URL: `remove`, `undo` or `undo?to=3`.
+    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        let to = &request.query.to;
+        match request.verb.as_str() {
+            "remove" => Ok(Self::Remove),
+            "undo" if to.is_empty() => Ok(Self::Undo(PREVIOUS_REVISION)),
+            "undo" => to.parse().map(Self::Undo).map_err(|_| {
+                let message = format!("{to:?} is not the number of a revision");
+                Fault::new(Code::REVISION_NOT_FOUND, message)
+            }),
+            _ => Err(no_such_verb(request)),
+        }
+    }
 }
 
 impl PluginAction {
@@ -94,9 +112,8 @@ impl PluginAction {
     /// The warning that an undo brings a removed plugin to more nodes than its removal took it
     /// from.
     fn more_nodes_warning(&self, request: &PageRequest, plan: &OperationView) -> Option<String> {
-        let removal = request
-            .reads()
-            .operation(&self.removal.as_ref()?.operation)?;
+        let removal_id = &self.removal.as_ref()?.operation;
+        let removal = request.reads().operation(removal_id)?;
         let removed_count = node_count(&removal)?;
         let install_count = node_count(plan)?;
         if install_count <= removed_count {
@@ -121,6 +138,7 @@ impl PluginAction {
             join_names(&self.nodes)
         };
         let revision = match &self.removal {
+            // An undo that names a removal brings back the release which that removal took away.
             Some(removal) if removal.revision == plan.undo_to => "as before its removal".into(),
             _ => format!("revision {}", plan.undo_to),
         };
@@ -136,8 +154,15 @@ impl PluginAction {
         )
     }
 
-    /// Adds the options that select the same nodes and group.
-    fn add_target(&self, mut command: SuggestedCommand) -> SuggestedCommand {
+    /// The command that makes the same change in a terminal.
+    fn build_command(&self, name: &str, plan: &OperationView) -> SuggestedCommand {
+        let mut command = match self.verb {
+            Verb::Remove => SuggestedCommand::new("plugin remove").arg(name),
+            Verb::Undo(_) => SuggestedCommand::new("plugin undo")
+                .arg(name)
+                .arg("--to")
+                .arg(plan.undo_to),
+        };
         if self.targets_all_nodes() {
             command = command.all_nodes();
         }
@@ -148,7 +173,8 @@ impl PluginAction {
     }
 }
 
-/// The number of nodes in the operation's largest step, including those whose details were dropped.
+/// The number of nodes in the operation's largest step. An old operation no longer lists all its
+/// nodes, and `forgotten` counts the rest.
 fn node_count(operation: &OperationView) -> Option<usize> {
     operation
         .steps
@@ -159,19 +185,7 @@ fn node_count(operation: &OperationView) -> Option<usize> {
 
 impl Action for PluginAction {
     fn from_request(request: &PageRequest) -> Result<Self, Fault> {
-        let to = &request.query.to;
-        let verb = match request.verb.as_str() {
-            "remove" => Verb::Remove,
-            "undo" if to.is_empty() => Verb::Undo(PREVIOUS_REVISION),
-            "undo" => Verb::Undo(to.parse().map_err(|_| {
-                Fault::new(
-                    Code::REVISION_NOT_FOUND,
-                    format!("{to:?} is not the number of a revision"),
-                )
-            })?),
-            _ => return Err(no_such_verb(request)),
-        };
-
+        let verb = Verb::from_request(request)?;
         let subject = PluginInGroup::from_request(request)?;
         let nodes = subject
             .installed
@@ -209,14 +223,7 @@ impl Action for PluginAction {
                 .unwrap_or_default(),
             Verb::Undo(_) => self.describe_undo(name, &plan),
         };
-        let command = match self.verb {
-            Verb::Remove => SuggestedCommand::new("plugin remove").arg(name),
-            Verb::Undo(_) => SuggestedCommand::new("plugin undo")
-                .arg(name)
-                .arg("--to")
-                .arg(plan.undo_to),
-        };
-        let command = self.add_target(command);
+        let command = self.build_command(name, &plan);
 
         let mut warnings = accepted.warnings;
         if !accepted.note.is_empty() {

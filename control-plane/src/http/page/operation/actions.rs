@@ -1,0 +1,83 @@
+//! Chooses the buttons on the dashboard's card of an operation.
+//!
+//! After each batch of nodes (a *wave*), an operation may watch traffic for a while (*bake*), or
+//! pause for a person's approval. The button `promote` ends both.
+
+use kctl_shared::codes::Code;
+use kctl_shared::operation::{NodeResult, OperationKind, Phase};
+use kctl_shared::proto::v1::OperationView;
+
+use super::current_step;
+use crate::http::page::PageRequest;
+use crate::http::page::link::{self, Buttons};
+
+/// The buttons that make sense now, the likeliest first.
+pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
+    let verbs: &[&str] = match Phase::parse(&operation.phase) {
+        Some(Phase::Paused) => verbs_while_paused(operation),
+        Some(Phase::Progressing) if waits_for(operation, &[Code::BAKING]) => {
+            &["promote", "pause", "abort"]
+        }
+        Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
+        Some(Phase::Succeeded) => {
+            return Buttons(undo_button(operation, request).into_iter().collect());
+        }
+        _ => &[],
+    };
+    Buttons(
+        verbs
+            .iter()
+            .map(|verb| (*verb, format!("{}/{verb}", link::operation(&operation.id))))
+            .collect(),
+    )
+}
+
+fn verbs_while_paused(operation: &OperationView) -> &'static [&'static str] {
+    if waits_for(operation, &[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) {
+        &["promote", "abort"]
+    } else if !has_failed_node(operation) {
+        &["resume", "abort"]
+    } else if waits_for(operation, &[Code::FAILURE_PAUSED]) {
+        &["retry", "abort"]
+    } else {
+        &["resume", "retry", "abort"]
+    }
+}
+
+fn waits_for(operation: &OperationView, reasons: &[Code]) -> bool {
+    operation
+        .waiting_on
+        .iter()
+        .any(|wait| reasons.contains(&Code::parse(&wait.reason)))
+}
+
+fn has_failed_node(operation: &OperationView) -> bool {
+    let Some(step) = current_step(operation) else {
+        return false;
+    };
+    step.nodes.iter().any(|node| node.status == NodeResult::Failed)
+}
+
+/// The button that takes back an operation, while it is the plugin's last change.
+fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'static str, String)> {
+    let plugin = operation.plugins.first()?;
+    let history = request.reads().history(Some(&operation.group), plugin);
+    let (newest, earlier) = history.split_last()?;
+    if newest.operation != operation.id {
+        return None;
+    }
+
+    let was_installed_before = earlier
+        .last()
+        .is_some_and(|former| former.what != OperationKind::Remove);
+    let verb = if operation.kind == OperationKind::Remove || was_installed_before {
+        "undo"
+    } else {
+        // There is no release to return to.
+        "remove"
+    };
+    Some((
+        verb,
+        link::plugin_subpage(plugin, &operation.group, verb, &[]),
+    ))
+}

@@ -47,6 +47,12 @@ pub struct MembershipView<'a> {
 }
 
 impl MembershipView<'_> {
+    fn joining_members(&self) -> impl Iterator<Item = (&u64, &Member)> {
+        self.wanted
+            .iter()
+            .filter(|(_, member)| member.standing == MemberState::Joining)
+    }
+
     fn is_leaving(&self, id: u64) -> bool {
         self.wanted
             .get(&id)
@@ -80,32 +86,28 @@ pub fn next_change(view: MembershipView<'_>) -> Option<MembershipChange> {
     }
 
     // A joining member becomes a learner, and a voter once it has caught up.
-    let mut joining = view
-        .wanted
-        .iter()
-        .filter(|(_, member)| member.standing == MemberState::Joining);
-    if let Some((id, member)) = joining
-        .clone()
-        .find(|(id, _)| !view.actual.contains_key(id))
-    {
-        return Some(MembershipChange::AddLearner(*id, member.address.clone()));
+    for (id, member) in view.joining_members() {
+        if !view.actual.contains_key(id) {
+            return Some(MembershipChange::AddLearner(*id, member.address.clone()));
+        }
     }
-    joining
+    view.joining_members()
         .find(|(id, _)| can_promote(view, **id))
         .map(|(id, _)| MembershipChange::Promote(*id))
 }
 
-/// Whether a learner has the log and every artifact in the catalogue, and can follow the log from
-/// here on.
+/// Whether a learner may become a voter.
 fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
-    let matched_index = view.actual.get(&id).and_then(|member| member.matched);
-    let Some(holdings) = view.holdings.get(&id) else {
+    let Some(replicated_index) = view.actual.get(&id).and_then(|member| member.matched) else {
         return false;
     };
-    matched_index.is_some_and(|index| view.is_caught_up(index))
-        && view.is_caught_up(holdings.applied_index)
-        && holdings.artifacts_missing == 0
-        && holdings.level >= view.level
+    let Some(report) = view.holdings.get(&id) else {
+        return false;
+    };
+    let has_log = view.is_caught_up(replicated_index) && view.is_caught_up(report.applied_index);
+    let has_all_artifacts = report.artifacts_missing == 0;
+    let supports_cluster_level = report.level >= view.level;
+    has_log && has_all_artifacts && supports_cluster_level
 }
 
 /// Checks that every member supports the level `needed`. A member that does not answer fails the
@@ -129,11 +131,12 @@ pub fn ensure_all_support(
                 format!("runs kctl {version} with level {level}"),
                 format!("upgrade member {id}"),
             ),
-            None if !state.is_new() => (
+            Some(_) => continue,
+            None if state.is_new() => continue,
+            None => (
                 "does not answer, so its version is unknown".to_owned(),
                 format!("upgrade and start member {id}, or remove it: kctl cluster remove {id}"),
             ),
-            _ => continue,
         };
         let message =
             format!("this needs feature level {needed} on all members, but member {id} {problem}");
@@ -172,12 +175,16 @@ pub fn ensure_quorum_without(view: MembershipView<'_>, removed_id: u64) -> Resul
         .iter()
         .filter(|(id, member)| member.voter && **id != removed_id && !view.is_leaving(**id))
         .collect();
+    if remaining_voters.is_empty() {
+        // The state machine rejects the removal of the last voter, with an error of its own.
+        return Ok(());
+    }
+
     let reachable = remaining_voters
         .iter()
         .filter(|(id, member)| **id == view.me || member.reachable == Some(true))
         .count();
-    // The replicated state rejects the removal of the last voter itself.
-    if reachable > remaining_voters.len() / 2 || remaining_voters.is_empty() {
+    if reachable > remaining_voters.len() / 2 {
         return Ok(());
     }
     let message = format!(

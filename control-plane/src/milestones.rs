@@ -23,11 +23,11 @@ pub enum Milestone<'a> {
     Ended,
 }
 
-/// The milestones of an operation that were seen.
+/// How far an operation had got when it was last examined.
 #[derive(Clone, Copy, Debug, Default)]
-struct SeenMilestones {
-    steps: usize,
-    rollback: bool,
+struct Progress {
+    finished_steps: usize,
+    has_begun_rollback: bool,
     has_ended: bool,
 }
 
@@ -36,17 +36,17 @@ struct SeenMilestones {
 pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Milestone<'_>)) {
     let member_started_at = Timestamp::now();
     let mut applied = consensus.watch_applied();
-    let mut seen = BTreeMap::new();
+    let mut progress = BTreeMap::new();
 
     // Wait until the stored log is replayed. Comparing times would not filter out all its entries,
     // because the clock of the leader that wrote them may be ahead of this member's.
     while consensus.is_replaying() && applied.changed().await.is_ok() {}
-    // Mark the past as seen, without reporting it.
-    consensus.with_state(|state| advance(&mut seen, state, |_, _, _| {}));
+    // Record the progress so far, without reporting it.
+    consensus.with_state(|state| advance(&mut progress, state, |_, _, _| {}));
 
     while applied.changed().await.is_ok() {
         consensus.with_state(|state| {
-            advance(&mut seen, state, |operation, milestone, at| {
+            advance(&mut progress, state, |operation, milestone, at| {
                 // A member that catches up also applies entries from before its start.
                 if at.is_some_and(|at| at >= member_started_at) {
                     report(operation, milestone);
@@ -57,45 +57,45 @@ pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Mi
     }
 }
 
-/// Brings `seen` up to date, and calls `on_milestone` with each new milestone and its time.
+/// Brings `progress` up to date, and calls `on_milestone` with each new milestone and its time.
 fn advance(
-    seen: &mut BTreeMap<OperationId, SeenMilestones>,
+    progress: &mut BTreeMap<OperationId, Progress>,
     state: &ClusterState,
     mut on_milestone: impl FnMut(&Operation, Milestone<'_>, Option<Timestamp>),
 ) {
     for (id, operation) in &state.operations {
-        let before = seen.get(id).copied().unwrap_or_default();
-        // A mere rehearsal is no change, and its failure must alarm nobody.
+        let before = progress.get(id).copied().unwrap_or_default();
+        // `rehearsal_only` marks a dry run, whose failure must not raise an alarm.
         if before.has_ended || operation.policy.rehearsal_only {
             continue;
         }
 
         // The cursor is the index of the current step.
         let finished_steps = operation.steps.iter().take(operation.cursor);
-        for step in finished_steps.skip(before.steps) {
+        for step in finished_steps.skip(before.finished_steps) {
             on_milestone(operation, Milestone::StepOver(step), step.finished_at);
         }
         let rollback = rollback_started_at(operation);
-        if rollback.is_some() && !before.rollback {
+        if rollback.is_some() && !before.has_begun_rollback {
             on_milestone(operation, Milestone::RollbackBegan, rollback);
         }
         let has_ended = operation.phase.has_ended();
         if has_ended {
             on_milestone(operation, Milestone::Ended, operation.finished_at);
         }
-        seen.insert(
+        progress.insert(
             id.clone(),
-            SeenMilestones {
-                steps: operation.cursor,
-                rollback: rollback.is_some(),
+            Progress {
+                finished_steps: operation.cursor,
+                has_begun_rollback: rollback.is_some(),
                 has_ended,
             },
         );
     }
 
     // Forget the operations that the state has dropped.
-    if seen.len() > state.operations.len() {
-        seen.retain(|id, _| state.operations.contains_key(id));
+    if progress.len() > state.operations.len() {
+        progress.retain(|id, _| state.operations.contains_key(id));
     }
 }
 
@@ -103,8 +103,10 @@ fn advance(
 /// interrupted.
 pub fn rollback_started_at(operation: &Operation) -> Option<Timestamp> {
     let rolls_back = match operation.phase {
-        Phase::RollingBack | Phase::Failed | Phase::Compensated => true,
-        // An `Aborted` removal had nothing to restore; otherwise it would be `Compensated`.
+        Phase::RollingBack | Phase::Failed => true,
+        // An aborted removal ends as `Compensated` if it had to restore something, and as `Aborted`
+        // if not. Every other kind of operation rolls back when it is aborted.
+        Phase::Compensated => true,
         Phase::Aborted => operation.kind != OperationKind::Remove,
         Phase::Pending | Phase::Progressing | Phase::Paused | Phase::Succeeded => false,
     };

@@ -3,6 +3,9 @@
 //! Each *round* calls the pure [`rollout::plan`] with the replicated state and the agents' reports,
 //! proposes the resulting commands, and publishes why operations wait. The loop keeps no memory:
 //! everything it needs is in the replicated state or reported again by the agents.
+//!
+//! A round is *rejected* if the state machine rejects all its commands. The loop counts such rounds
+//! in a row, and backs off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::rollout::{self, Plan};
 use kctl_core::state::command::{Command, Event, Rejection};
 use kctl_inventory::Inventory;
-use kctl_raft::Consensus;
+use kctl_raft::{Consensus, ProposeError};
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,7 +27,8 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest pause after a round. The pause is as long as the round took, so small fleets see no
 /// delay.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(50);
-/// The pause after the second rejected round in a row. It doubles with each further one.
+const REJECTED_ROUNDS_BEFORE_BACKOFF: u32 = 2;
+/// The backoff doubles with each further rejected round.
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 /// The longest backoff. It is short, because it delays all operations.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
@@ -77,7 +81,6 @@ async fn lead(
     let mut applied = consensus.watch_applied();
     let mut reports_changed = inventory.watch();
     let mut pruned_at = Instant::now();
-    // The number of rounds in a row in which the state machine rejected every command.
     let mut rejected_rounds: u32 = 0;
     loop {
         if pruned_at.elapsed() > PRUNE_INTERVAL {
@@ -95,20 +98,10 @@ async fn lead(
         if plan.commands.is_empty() {
             rejected_rounds = 0;
         } else {
-            let has_node_results = plan.commands.iter().any(records_node_results);
-            match consensus.propose(plan.commands).await {
-                Ok(outcomes) => {
-                    rejected_rounds = count_rejected_rounds(rejected_rounds, &outcomes);
-                    log_outcomes(outcomes, rejected_rounds);
-
-                    back_off_after_rejections(rejected_rounds).await;
-                    if has_node_results {
-                        // Thousands of agents may finish at the same moment. The pause lets the
-                        // next round handle many of their reports at once.
-                        tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
-                    }
-                    continue;
-                }
+            match commit_and_pause(consensus, plan.commands, &mut rejected_rounds, round_start)
+                .await
+            {
+                Ok(()) => continue,
                 Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
             }
         }
@@ -123,6 +116,28 @@ async fn lead(
         // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
     }
+}
+
+/// Commits the commands of one round, updates `rejected_rounds`, and waits until the next round may
+/// begin.
+async fn commit_and_pause(
+    consensus: &Consensus,
+    commands: Vec<Command>,
+    rejected_rounds: &mut u32,
+    round_start: Instant,
+) -> Result<(), ProposeError> {
+    let has_node_results = commands.iter().any(records_node_results);
+    let outcomes = consensus.propose(commands).await?;
+    *rejected_rounds = count_rejected_rounds(*rejected_rounds, &outcomes);
+    log_outcomes(outcomes, *rejected_rounds);
+
+    back_off_after_rejections(*rejected_rounds).await;
+    if has_node_results {
+        // Thousands of agents may finish at the same moment. The pause lets the next round handle
+        // many of their reports at once.
+        tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
+    }
+    Ok(())
 }
 
 /// Whether the command records that nodes have passed or failed their step.
@@ -158,10 +173,11 @@ fn publish_report(sender: &watch::Sender<Arc<WaitingReport>>, report: WaitingRep
 }
 
 fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u32) {
+    let is_at_longest_backoff = backoff(rejected_rounds) == Some(MAX_BACKOFF);
     for outcome in outcomes {
         match outcome {
             Ok(events) => tracing::info!(?events, "applied"),
-            Err(rejection) if backoff(rejected_rounds) == Some(MAX_BACKOFF) => {
+            Err(rejection) if is_at_longest_backoff => {
                 tracing::warn!(
                     %rejection,
                     rejected_rounds,
@@ -178,11 +194,13 @@ fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u
     }
 }
 
-/// The pause after this many rounds in a row in which `apply` rejected every command. One such
-/// round is a lost race with another proposal. More mean that `plan` and `apply` disagree, and
-/// would fill the log.
+/// The pause after this many rejected rounds in a row. A single one only lost a race with another
+/// proposal. More mean that the planner and the state machine disagree, and would fill the log.
 fn backoff(rejected_rounds: u32) -> Option<Duration> {
-    let doublings = rejected_rounds.checked_sub(2)?;
+    if rejected_rounds < REJECTED_ROUNDS_BEFORE_BACKOFF {
+        return None;
+    }
+    let doublings = rejected_rounds - REJECTED_ROUNDS_BEFORE_BACKOFF;
     Some(
         FIRST_BACKOFF
             .saturating_mul(2_u32.saturating_pow(doublings))

@@ -58,37 +58,46 @@ impl Webhook {
         counters: WebhookCounters,
         shutdown: CancellationToken,
     ) {
-        let (queue, mut events) = mpsc::channel(QUEUE_CAPACITY);
-        let record_drop = |event: &Event, why: &str| {
-            tracing::warn!(event = event.id, why, "the webhook did not get an event");
-            counters.dropped().inc();
-        };
-
-        let produce_events = async {
-            // Owning the sender closes the queue when this block ends, which lets delivery finish.
-            let queue = queue;
-            let enqueue = |event| {
-                if let Err(full) = queue.try_send(event) {
-                    record_drop(&full.into_inner(), "too many events are waiting");
-                }
-            };
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                () = watch_ends(&publisher, enqueue) => {}
-                () = self.watch_stalls(&publisher.consensus, &views, enqueue) => {}
-            }
-        };
-        let deliver_events = async {
-            while let Some(event) = events.recv().await {
-                match self.receiver.deliver(&event).await {
-                    Ok(()) => _ = counters.delivered().inc(),
-                    Err(why) => record_drop(&event, &why),
-                }
-            }
-        };
-        tokio::join!(produce_events, deliver_events);
+        let (queue, events) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::join!(
+            self.produce_events(queue, &publisher, &views, &counters, &shutdown),
+            self.deliver_events(events, &counters),
+        );
     }
 
+    /// Fills the queue until `shutdown`. Returning closes the queue, which lets the delivery end.
+    async fn produce_events(
+        &self,
+        queue: mpsc::Sender<Event>,
+        publisher: &StatusPublisher,
+        views: &watch::Receiver<Arc<StatusView>>,
+        counters: &WebhookCounters,
+        shutdown: &CancellationToken,
+    ) {
+        let enqueue = |event: Event| {
+            if let Err(full) = queue.try_send(event) {
+                record_drop(counters, &full.into_inner(), "too many events are waiting");
+            }
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = watch_ends(publisher, enqueue) => {}
+            () = self.watch_stalls(&publisher.consensus, views, enqueue) => {}
+        }
+    }
+
+    async fn deliver_events(&self, mut events: mpsc::Receiver<Event>, counters: &WebhookCounters) {
+        while let Some(event) = events.recv().await {
+            match self.receiver.deliver(&event).await {
+                Ok(()) => {
+                    counters.delivered().inc();
+                }
+                Err(why) => record_drop(counters, &event, &why),
+            }
+        }
+    }
+
+    /// Enqueues an event for each operation that makes no progress for too long, except dry runs.
     async fn watch_stalls(
         &self,
         consensus: &Consensus,
@@ -110,6 +119,11 @@ impl Webhook {
     }
 }
 
+fn record_drop(counters: &WebhookCounters, event: &Event, why: &str) {
+    tracing::warn!(event = event.id, why, "the webhook did not get an event");
+    counters.dropped().inc();
+}
+
 /// Enqueues an event for each operation that ends while this member leads.
 async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     // `follow` calls back with the state locked, and building a view locks it too. So the callback
@@ -127,6 +141,7 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
             }
             let view = publisher.view(|sources| {
                 let operation = sources.state.operations.get(&id)?;
+                // An outline can list the results of one node. The event needs none.
                 let listed_node = None;
                 Some(sources.operation_outline(operation, listed_node))
             });

@@ -22,12 +22,30 @@ pub struct ErrorHistory {
     series: Arc<Mutex<BTreeMap<(String, String), Series>>>,
 }
 
+/// The error counts of one plugin in one group.
 #[derive(Debug, Default)]
 struct Series {
-    /// Errors by the start of their slot, and the version that threw them.
-    slots: BTreeMap<(u64, String), u64>,
-    /// Earlier slots were dropped.
+    slots: BTreeMap<SlotKey, u64>,
+    /// The end of the newest slot that was dropped to save memory; 0 if none was.
     since: u64,
+}
+
+/// Sorts by time first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SlotKey {
+    start: u64,
+    /// The version of the plugin that threw the errors.
+    version: String,
+}
+
+impl SlotKey {
+    /// A bound for ranges, which sorts before the keys of all versions at `start`.
+    fn lowest_at(start: u64) -> Self {
+        Self {
+            start,
+            version: String::new(),
+        }
+    }
 }
 
 /// A part of a plugin's history. Times are milliseconds since the Unix epoch.
@@ -54,35 +72,38 @@ impl ErrorHistory {
         let series = all_series
             .entry((group.to_owned(), plugin.to_owned()))
             .or_default();
-        let slot_start = at.0 - at.0 % SLOT_MS;
-        let slot = series
-            .slots
-            .entry((slot_start, version.to_owned()))
-            .or_default();
-        *slot = slot.saturating_add(errors);
+        let key = SlotKey {
+            start: at.0 - at.0 % SLOT_MS,
+            version: version.to_owned(),
+        };
+        let count = series.slots.entry(key).or_default();
+        *count = count.saturating_add(errors);
 
         if series.slots.len() > MAX_SLOTS
-            && let Some(((dropped, _), _)) = series.slots.pop_first()
+            && let Some((oldest, _)) = series.slots.pop_first()
         {
-            series.since = dropped + SLOT_MS;
+            series.since = oldest.start + SLOT_MS;
         }
     }
 
     /// The errors of this version of the plugin.
     pub fn query(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
         let all_series = self.lock();
-        let series = all_series.get(&(group.to_owned(), plugin.to_owned()));
-        // The empty version sorts first, so this range has all versions of these times.
-        let keys = (times.start, String::new())..(times.end, String::new());
+        let Some(series) = all_series.get(&(group.to_owned(), plugin.to_owned())) else {
+            return ErrorSlots {
+                since: self.started.0,
+                slots: Vec::new(),
+            };
+        };
         let slots = series
-            .into_iter()
-            .flat_map(|series| series.slots.range(keys.clone()));
+            .slots
+            .range(SlotKey::lowest_at(times.start)..SlotKey::lowest_at(times.end))
+            .filter(|(key, _)| key.version == version)
+            .map(|(key, errors)| (key.start, *errors))
+            .collect();
         ErrorSlots {
-            since: series.map_or(0, |series| series.since).max(self.started.0),
-            slots: slots
-                .filter(|((_, slot_version), _)| slot_version == version)
-                .map(|((at, _), errors)| (*at, *errors))
-                .collect(),
+            since: series.since.max(self.started.0),
+            slots,
         }
     }
 

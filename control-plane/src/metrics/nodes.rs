@@ -1,8 +1,9 @@
-//! Adds up the reloads and plugin errors that agents count, by group.
+//! Turns the reloads and plugin errors that agents count into Prometheus counters for each group.
+//! [`Tally::count`] runs on every new status view of the cluster.
 //!
-//! A plain sum would fall whenever an agent restarts, a node goes or the leader changes, and
-//! Prometheus would count all that remains again. So only the growth between two reports of the
-//! same node is added.
+//! The plain sum of the agents' counts falls when an agent restarts, a node leaves or the leader
+//! changes. Prometheus would take that for a counter reset, and count the whole remaining sum as
+//! new. So only the growth between two reports of the same node is added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +73,7 @@ impl LastCounts {
 #[derive(Default)]
 struct ReleaseErrors {
     count: u64,
+    /// At least one of the errors still occurs.
     is_ongoing: bool,
 }
 
@@ -164,11 +166,9 @@ impl Tally {
         for node in view.nodes.iter().filter(|node| is_reporting(node)) {
             groups.insert(&node.group);
             // Plugins that kctl has not installed get a series too.
-            let names = node
-                .found
-                .iter()
-                .map(|found| &found.name)
-                .chain(node.errors.iter().map(|e| &e.plugin));
+            let unmanaged_names = node.found.iter().map(|plugin| &plugin.name);
+            let names_with_errors = node.errors.iter().map(|error| &error.plugin);
+            let names = unmanaged_names.chain(names_with_errors);
             plugins.extend(names.map(|name| (&node.group, name)));
         }
 
@@ -185,8 +185,8 @@ impl Tally {
     }
 }
 
-/// Whether the node's counts are current. An agent that has just connected has a blank report, and
-/// a member that leads again may still have reports from its former term.
+/// Whether the node's counts are current. An agent that has just connected has a blank report. The
+/// report of a silent agent may be old, for example from an earlier term of this leader.
 fn is_reporting(node: &NodeView) -> bool {
     let is_report_blank = node.observed_generation == 0;
     // The view has `last_seen` only for a silent agent.
@@ -197,7 +197,9 @@ fn is_reporting(node: &NodeView) -> bool {
 /// Stores `current`, and returns by how much it exceeds the former count. A count falls when its
 /// agent restarts.
 fn record_growth(last: &mut u64, current: u64) -> u64 {
-    current.saturating_sub(std::mem::replace(last, current))
+    let growth = current.saturating_sub(*last);
+    *last = current;
+    growth
 }
 
 fn replace_series(

@@ -19,7 +19,7 @@ const OUTCOMES: [Phase; 4] = [
     Phase::Compensated,
 ];
 const RELOADING_STEPS: [StepKind; 3] = [StepKind::Enable, StepKind::Disable, StepKind::Restore];
-/// Upper bounds in seconds. An operation may bake for hours, or wait for a person overnight.
+/// Upper bounds in seconds. An operation may watch traffic for hours, or wait for a person.
 const OPERATION_BUCKETS: [f64; 12] = [
     2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1800.0, 3600.0, 14_400.0, 86_400.0,
 ];
@@ -103,35 +103,42 @@ impl OperationCounters {
     }
 
     pub(super) fn count(&self, operation: &Operation, milestone: Milestone<'_>) {
-        let kind = ("kind", operation.kind.as_str());
         match milestone {
             Milestone::StepOver(step) if step.kind.reloads() => self.time_nodes(step),
             Milestone::StepOver(_) => {}
-            Milestone::RollbackBegan => {
-                let by_person = operation.interventions.aborted && !operation.is_aborted_for_harm();
-                let cause = if by_person {
-                    CAUSE_ABORT
-                } else {
-                    CAUSE_FAILURE
-                };
-                self.rollbacks.get_or_create(&[kind, cause]).inc();
-            }
-            Milestone::Ended => {
-                let labels = [kind, ("outcome", operation.phase.as_str())];
-                self.ended.get_or_create(&labels).inc();
-                observe(
-                    &self.durations.get_or_create(&labels),
-                    Some(operation.created_at),
-                    operation.finished_at,
-                );
-                let rollbacks = self.rollback_durations.get_or_create(&[kind]);
-                observe(
-                    &rollbacks,
-                    rollback_started_at(operation),
-                    operation.finished_at,
-                );
-            }
+            Milestone::RollbackBegan => self.count_rollback(operation),
+            Milestone::Ended => self.count_end(operation),
         }
+    }
+
+    fn count_rollback(&self, operation: &Operation) {
+        let kind = ("kind", operation.kind.as_str());
+        let cause = if operation.is_aborted_for_harm() {
+            // No person asked for this abort: the leader saw plugin errors or crashes.
+            CAUSE_FAILURE
+        } else if operation.interventions.aborted {
+            CAUSE_ABORT
+        } else {
+            CAUSE_FAILURE
+        };
+        self.rollbacks.get_or_create(&[kind, cause]).inc();
+    }
+
+    fn count_end(&self, operation: &Operation) {
+        let kind = ("kind", operation.kind.as_str());
+        let labels = [kind, ("outcome", operation.phase.as_str())];
+        self.ended.get_or_create(&labels).inc();
+        observe(
+            &self.durations.get_or_create(&labels),
+            Some(operation.created_at),
+            operation.finished_at,
+        );
+        // Without a rollback there is no start time, so this records nothing.
+        observe(
+            &self.rollback_durations.get_or_create(&[kind]),
+            rollback_started_at(operation),
+            operation.finished_at,
+        );
     }
 
     fn time_nodes(&self, step: &Step) {

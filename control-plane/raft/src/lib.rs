@@ -2,6 +2,7 @@
 //!
 //! Only this crate names openraft or sled. The rest of a member uses [`Consensus`].
 //!
+//! - `startup` opens the stores and starts the tasks.
 //! - A write is batched (`propose`), stored (`log`, `journal`, `disk`), sent to the other members
 //!   (`network`, `append`, `service`, `wire`) and applied (`machine`).
 //! - A read first waits for all acknowledged writes: `read` on the leader, `catch_up` anywhere.
@@ -35,6 +36,7 @@ mod read;
 mod roster;
 mod seed;
 mod service;
+mod startup;
 mod types;
 mod wire;
 
@@ -45,19 +47,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kctl_core::state::ClusterState;
-use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Config, Instant as _, Raft, SnapshotPolicy, TokioInstant};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use catch_up::CatchUp;
-use failover::Failover;
-use introduction::Introduction;
-use log::LogStore;
 use machine::StateMachine;
 use propose::Proposal;
 use read::ReadBarrier;
@@ -183,130 +180,6 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Opens the member's store and joins its cluster. With an empty store, the member starts the
-    /// cluster that its configuration describes, or waits to join a running one. The caller must
-    /// serve the returned service on the member's raft address, and end the member when
-    /// [`Self::wait_until_rejected`] returns.
-    ///
-    /// # Errors
-    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`,
-    /// `FEATURE_LEVEL`.
-    pub fn open(
-        config: ConsensusConfig,
-        disks: &dyn Disks,
-        dialer: Dialer,
-    ) -> BoxFuture<'_, Result<(Self, RaftServiceServer<RaftRpc>), Fault>> {
-        Box::pin(Self::start(config, disks, dialer))
-    }
-
-    async fn start(
-        config: ConsensusConfig,
-        disks: &dyn Disks,
-        dialer: Dialer,
-    ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
-        let log_dir = config.data_dir.join(LOG_DIR);
-        let state_dir = config.data_dir.join(STATE_DIR);
-        let log_disk = disks.open_log(&log_dir)?;
-        let state_disk = disks.open(&state_dir)?;
-        claim_store(&*state_disk, &state_dir, config.id)?;
-
-        // Open the snapshot first. If a newer kctl has written the store, the snapshot fails with
-        // `FEATURE_LEVEL`, while the log would only look damaged.
-        let machine = StateMachine::open(&state_dir, state_disk.clone())?;
-        let log = LogStore::open(&log_dir, log_disk)?;
-        log.check_vote_covers(&log_dir, machine.last_applied())?;
-        let last_index_at_start = log.last_index();
-
-        // Start openraft. Incoming messages wait until the roster lets this member take part.
-        let raft_config = config.to_openraft()?;
-        machine.ensure_not_removed()?;
-        let roster = Arc::new(Roster::open(
-            &state_dir,
-            &state_disk,
-            config.id,
-            log.is_empty(),
-        )?);
-        let network = network::Network {
-            dialer: dialer.clone(),
-            machine: machine.clone(),
-            roster: roster.clone(),
-        };
-        let raft = Raft::new(
-            config.id,
-            Arc::new(raft_config),
-            network.clone(),
-            log.clone(),
-            machine.clone(),
-        )
-        .await
-        .map_err(|error| internal_fault("raft", error))?;
-
-        // The configured members count only for the first start. Later, the log has the membership.
-        let is_initialized = raft
-            .is_initialized()
-            .await
-            .map_err(|error| internal_fault("raft", error))?;
-        let founders = if is_initialized {
-            BTreeMap::new()
-        } else {
-            config.members
-        };
-        let introduction = Introduction {
-            raft: raft.clone(),
-            network: network.clone(),
-        };
-        // Without other founders, this member takes part in Raft at once. Otherwise it must first
-        // exchange rosters with them. `introduction.run` does that in the background, because they
-        // cannot reach this member before this function returns.
-        if founders.len() <= 1 {
-            introduction.take_part(&founders).await?;
-        }
-
-        // Start the background tasks.
-        let leadership =
-            leadership::watch(raft.clone(), Duration::from_millis(config.election_ms.1));
-        let proposals = propose::start(raft.clone());
-        let reads = ReadBarrier::for_leader(raft.clone(), &machine);
-        let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
-        let shutdown = CancellationToken::new();
-        let stream_ended = Arc::new(Notify::new());
-        let failover = Failover {
-            raft: raft.clone(),
-            dialer,
-            stream_ended: stream_ended.clone(),
-        };
-        spawn_until(&shutdown, failover.run());
-        spawn_until(&shutdown, introduction.run(founders));
-        spawn_until(
-            &shutdown,
-            log.flush_commit_index_when_idle(machine.watch_applied()),
-        );
-
-        let service = RaftServiceServer::new(RaftRpc {
-            raft: raft.clone(),
-            reads: reads.clone(),
-            epoch: machine.epoch_reader(),
-            roster: roster.clone(),
-            stream_ended,
-            shutdown: shutdown.clone(),
-        })
-        .max_decoding_message_size(network::MAX_MESSAGE)
-        .max_encoding_message_size(network::MAX_MESSAGE);
-        let consensus = Self {
-            id: config.id,
-            raft,
-            machine,
-            proposals,
-            reads,
-            catch_up,
-            roster,
-            leadership,
-            last_index_at_start,
-            shutdown,
-        };
-        Ok((consensus, service))
-    }
-
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -328,7 +201,8 @@ impl Consensus {
         }
         // If a leader has dropped those entries, the replay ends at the log's present end.
         let last_log_index = self.raft.metrics().borrow_watched().last_log_index;
-        last_log_index.is_none_or(|last| applied < last)
+        let has_applied_whole_log = last_log_index.is_some_and(|last| applied >= last);
+        !has_applied_whole_log
     }
 
     /// Waits until [`Self::with_state`] shows every write that was acknowledged before this call.
@@ -385,12 +259,15 @@ impl Consensus {
             let matched = replication
                 .and_then(|by_member| *by_member.get(id)?)
                 .map(|log_id| log_id.index);
-            // Only the leader has an entry. It holds no time if the member has never answered.
-            let last_answer = heartbeats.and_then(|by_member| by_member.get(id));
-            let reachable = last_answer.map(|time| {
-                time.as_ref()
-                    .is_some_and(|time| TokioInstant::now() - **time < UNREACHABLE_AFTER)
-            });
+            let reachable = match heartbeats.and_then(|by_member| by_member.get(id)) {
+                Some(Some(answered_at)) => {
+                    Some(TokioInstant::now() - **answered_at < UNREACHABLE_AFTER)
+                }
+                // The member has never answered.
+                Some(None) => Some(false),
+                // Only the leader sends heartbeats.
+                None => None,
+            };
             let address = if is_encrypted {
                 address.clone().encrypted()
             } else {
@@ -460,11 +337,6 @@ fn claim_store(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
     Err(Fault::new(Code::MEMBER_ID_MISMATCH, message).hint(
         "start the member with the id that it had when the store was created; ids are never reused",
     ))
-}
-
-/// Runs `task` in the background until it ends or `shutdown` is cancelled.
-fn spawn_until(shutdown: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
 }
 
 fn internal_fault(context: &str, error: impl std::fmt::Display) -> Fault {

@@ -1,10 +1,7 @@
-//! Stores Raft's log and vote for openraft. Readers use a copy in memory; one thread writes all
-//! changes to disk in order.
-//!
-//! The thread combines all queued requests into one durable write, then runs their callbacks. New
-//! requests queue up during the fsync and form the next group. Log and vote keep their order. A
-//! failed write ends the process: after a failed fsync the content of the disk is unknown, and a
-//! retry would only hide that.
+//! Stores Raft's log and vote for openraft. Readers use a copy in memory; the [`writer`] writes
+//! all changes to disk in order.
+
+mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -14,17 +11,17 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
 use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
+use writer::{Request, WriteWaiter};
 
 const ENTRY_PREFIX: &[u8] = b"e";
 /// The common prefix of the three keys below.
@@ -33,13 +30,9 @@ const VOTE_KEY: &[u8] = b"m/vote";
 const PURGED_KEY: &[u8] = b"m/purged";
 const COMMITTED_KEY: &[u8] = b"m/committed";
 
-/// Most requests in one durable write.
-const MAX_GROUP_SIZE: usize = 1_024;
 /// How long the log must be idle before the commit index is written. An earlier write would delay
 /// proposals.
 const IDLE_TIME: Duration = Duration::from_millis(50);
-/// `EX_SOFTWARE` of sysexits.h.
-const EXIT_WRITE_FAILED: i32 = 70;
 
 #[derive(Debug, Default)]
 struct InMemoryLog {
@@ -48,19 +41,6 @@ struct InMemoryLog {
     purged: Option<LogId>,
     committed: Option<LogId>,
 }
-
-/// Whom the writer tells that a write is on disk.
-enum WriteWaiter {
-    /// openraft's callback for appended entries.
-    Flushed(IOFlushed<TypeConfig>),
-    /// A task in [`LogStore::write_durably`].
-    Answer(oneshot::Sender<()>),
-    /// The write may wait for a later one.
-    Nobody,
-}
-
-/// Changes to write, and the caller that waits for them.
-type Request = (Vec<DiskWrite>, WriteWaiter);
 
 #[derive(Clone, Debug)]
 pub(super) struct LogStore {
@@ -79,20 +59,9 @@ impl LogStore {
     /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let memory = load(&*disk).map_err(|e| unreadable(path, &e))?;
-        let (writer, queue) = unbounded_channel();
-        if let Some(latency) = disk.simulated_latency() {
-            tokio::spawn(write_task(disk, queue, latency));
-        } else {
-            std::thread::Builder::new()
-                .name("raft-log".into())
-                .spawn(move || write_loop(&*disk, queue))
-                .map_err(|e| {
-                    Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}"))
-                })?;
-        }
         Ok(Self {
             memory: Arc::new(RwLock::new(memory)),
-            writer,
+            writer: writer::start(disk)?,
         })
     }
 
@@ -130,8 +99,8 @@ impl LogStore {
         memory.entries.is_empty() && memory.vote.is_none() && memory.purged.is_none()
     }
 
-    /// Writes the commit index whenever the log has come to rest. A member that restarts alone then
-    /// still has the last committed plugins for new nodes.
+    /// Writes the commit index whenever the log is idle. If the member then restarts without a
+    /// quorum, it can still apply the committed entries and tell new nodes which plugins to load.
     pub(super) async fn flush_commit_index_when_idle(self, mut applied: watch::Receiver<u64>) {
         while applied.changed().await.is_ok() {
             // Wait until nothing was applied for a while.
@@ -186,91 +155,21 @@ fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
     }
 
     // The entries must follow the purged ones without a gap.
-    let mut next = memory.purged.as_ref().map(|id| id.index + 1);
+    let mut expected_index = memory.purged.as_ref().map(|id| id.index + 1);
     for (key, value) in disk.scan(ENTRY_PREFIX)? {
         let entry: Entry = decode(&value)?;
         check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
-        if key != entry_key(index) || next.is_some_and(|expected| expected != index) {
+        let follows_gap = expected_index.is_some_and(|expected| expected != index);
+        if key != entry_key(index) || follows_gap {
             return Err(io::Error::other(format!(
                 "entries are missing in the log before entry {index}"
             )));
         }
-        next = Some(index + 1);
+        expected_index = Some(index + 1);
         memory.entries.insert(index, entry);
     }
     Ok(memory)
-}
-
-fn write_loop(disk: &dyn Disk, mut queue: UnboundedReceiver<Request>) {
-    let mut group = WriteGroup::default();
-    while let Some(first) = queue.blocking_recv() {
-        group.gather(first, &mut queue);
-        if group.is_due() {
-            group.write(disk);
-        }
-    }
-}
-
-/// Like [`write_loop`], for simulations.
-async fn write_task(disk: Arc<dyn Disk>, mut queue: UnboundedReceiver<Request>, latency: Duration) {
-    let mut group = WriteGroup::default();
-    while let Some(first) = queue.recv().await {
-        group.gather(first, &mut queue);
-        if group.is_due() {
-            tokio::time::sleep(latency).await;
-            group.write(&*disk);
-        }
-    }
-}
-
-/// The changes of one durable write.
-#[derive(Default)]
-struct WriteGroup {
-    changes: Vec<DiskWrite>,
-    waiting: Vec<WriteWaiter>,
-}
-
-impl WriteGroup {
-    /// Adds a request, and those that are queued behind it.
-    fn gather(&mut self, (first, waiter): Request, queue: &mut UnboundedReceiver<Request>) {
-        self.changes.extend(first);
-        self.waiting.push(waiter);
-        while self.waiting.len() < MAX_GROUP_SIZE
-            && let Ok((more, waiter)) = queue.try_recv()
-        {
-            self.changes.extend(more);
-            self.waiting.push(waiter);
-        }
-        self.waiting
-            .retain(|waiter| !matches!(waiter, WriteWaiter::Nobody));
-    }
-
-    /// Whether to write now. Changes without a waiting caller are batched with the next durable
-    /// write, because a separate sync would delay that one.
-    fn is_due(&self) -> bool {
-        !self.waiting.is_empty() || self.changes.len() >= MAX_GROUP_SIZE
-    }
-
-    fn write(&mut self, disk: &dyn Disk) {
-        if let Err(error) = disk.write(std::mem::take(&mut self.changes)) {
-            tracing::error!(
-                %error,
-                "{}: cannot write the log; this member ends because the content of its disk is \
-                 unknown",
-                Code::STORE_WRITE_FAILED
-            );
-            std::process::exit(EXIT_WRITE_FAILED);
-        }
-        for waiter in self.waiting.drain(..) {
-            match waiter {
-                WriteWaiter::Flushed(callback) => callback.io_completed(Ok(())),
-                // The receiver may have been dropped with its task.
-                WriteWaiter::Answer(tx) => drop(tx.send(())),
-                WriteWaiter::Nobody => {}
-            }
-        }
-    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {

@@ -3,11 +3,11 @@
 //! The state is in memory. The disk has only the newest snapshot. After a restart, the entries
 //! behind it are applied again, so the log may be purged only up to a synced snapshot.
 //!
-//! The disk has two *slots* for a snapshot's body, and a *head* record that names the valid one. A
-//! new snapshot goes into the other slot, so a crash always leaves a complete one.
-//!
 //! The *epoch* is a number that distinguishes a restored cluster from the original. A *spec* is the
 //! desired state of a node, which its agent gets through a *session* with a member.
+
+mod agent_updates;
+mod snapshots;
 
 use std::io;
 use std::path::Path;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use futures_util::{Stream, StreamExt as _};
 use kctl_core::state::members::record_configuration;
-use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
+use kctl_core::state::{CONTROL_PLANE, ClusterState, LogStamp, apply_by};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
@@ -24,14 +24,12 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use crate::StateAtIndex;
-use crate::disk::{Disk, DiskWrite, corrupt, join_large, put_large, unreadable};
-use crate::types::{
-    Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode,
-    encode,
-};
+use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
+use crate::types::{Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use agent_updates::{AgentInputs, WakeRule};
 
-const HEAD_KEY: &[u8] = b"head";
-const BODY_PREFIX: &[u8] = b"snap/";
+pub use agent_updates::AgentUpdates;
+
 const REMOVED_KEY: &[u8] = b"removed";
 
 /// The epoch of a member that belongs to no cluster yet.
@@ -48,6 +46,7 @@ fn removed_fault() -> Fault {
     )
 }
 
+/// The data behind the lock of a [`StateMachine`].
 #[derive(Debug, Default)]
 struct Machine {
     state: ClusterState,
@@ -93,15 +92,14 @@ impl Machine {
             };
             // A command without a recorded client comes from the control plane itself.
             let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
-            // A new node changes only its own spec, so the other sessions need not wake.
-            let is_registration = matches!(command, Command::RegisterNode { .. });
-            // When the leader stops watching a change's traffic, no spec changes. But agents must
-            // learn of it, to stop reporting on that change's routes.
-            concerns_agents |= matches!(command, Command::ConcludeWatch { .. });
-
-            let before = AgentInputs::of(&self.state);
+            let wake_rule = WakeRule::of(&command);
+            let inputs_before = AgentInputs::of(&self.state);
             outcomes.push(apply_by(&mut self.state, stamp, caller, command));
-            concerns_agents |= !is_registration && AgentInputs::of(&self.state) != before;
+            concerns_agents |= match wake_rule {
+                WakeRule::Always => true,
+                WakeRule::Never => false,
+                WakeRule::IfInputsChanged => AgentInputs::of(&self.state) != inputs_before,
+            };
         }
         AppliedEntry {
             outcomes: Outcomes(outcomes),
@@ -136,73 +134,9 @@ pub(super) struct StateMachine {
     disk: Arc<dyn Disk>,
     /// Held while a snapshot is written or read, because building, receiving and sending one may
     /// overlap.
-    snapshot: Arc<Mutex<()>>,
+    snapshot_lock: Arc<Mutex<()>>,
     applied: watch::Sender<u64>,
     agent_updates: watch::Sender<AgentUpdates>,
-}
-
-/// Changes that may concern agents. Not every entry does, and there are thousands of agents to
-/// wake.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AgentUpdates {
-    /// Index of the last entry that may have changed the spec of an existing node.
-    pub index: u64,
-    /// gRPC URLs of all members.
-    pub members: Arc<[String]>,
-    /// The trusted certificate authorities, as PEM.
-    pub trusted: Arc<str>,
-}
-
-impl AgentUpdates {
-    fn new(index: u64, state: &ClusterState, membership: &StoredMembership) -> Self {
-        let nodes = membership
-            .membership()
-            .nodes()
-            .map(|(_, node)| node.clone());
-        // The cluster may have been encrypted after its members were configured.
-        let urls = nodes.map(|node| {
-            if state.access.required {
-                node.encrypted().grpc
-            } else {
-                node.grpc
-            }
-        });
-        Self {
-            index,
-            members: urls.collect(),
-            trusted: state.access.trusted_authorities().into(),
-        }
-    }
-
-    /// Replaces only the values that changed, because thousands of sessions share each allocation.
-    fn update(&mut self, latest: Self) {
-        self.index = latest.index;
-        if self.members != latest.members {
-            self.members = latest.members;
-        }
-        if self.trusted != latest.trusted {
-            self.trusted = latest.trusted;
-        }
-    }
-}
-
-/// A cheap summary of the state that agents are sent. A command that leaves it unchanged wakes no
-/// session.
-#[derive(PartialEq)]
-struct AgentInputs {
-    generation: u64,
-    authority_count: usize,
-    is_encrypted: bool,
-}
-
-impl AgentInputs {
-    fn of(state: &ClusterState) -> Self {
-        Self {
-            generation: state.generation,
-            authority_count: state.access.authorities.len(),
-            is_encrypted: state.access.required,
-        }
-    }
 }
 
 /// Reads the epoch of a machine without keeping the machine or its disk open, because a connection
@@ -226,21 +160,12 @@ fn epoch(machine: &RwLock<Machine>) -> u64 {
     }
 }
 
-/// Names the valid one of the two snapshot slots, and describes its snapshot.
-#[derive(serde::Serialize, serde::Deserialize)]
-struct SnapshotHead {
-    slot: u8,
-    bytes: u64,
-    checksum: u32,
-    meta: SnapshotMeta,
-}
-
 impl StateMachine {
     /// # Errors
     /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let mut machine = Machine::default();
-        let newest = load_snapshot(&*disk).map_err(|e| corrupt(path, e))?;
+        let newest = snapshots::load(&*disk).map_err(|e| corrupt(path, e))?;
         if let Some((head, body)) = newest {
             machine.state = ClusterState::decoded(&body).map_err(|e| unreadable(path, &e))?;
             machine.applied = head.meta.last_log_id;
@@ -253,7 +178,7 @@ impl StateMachine {
         Ok(Self {
             machine: Arc::new(RwLock::new(machine)),
             disk,
-            snapshot: Arc::default(),
+            snapshot_lock: Arc::default(),
             applied,
             agent_updates,
         })
@@ -335,63 +260,9 @@ impl StateMachine {
 
     /// Replaces the stored snapshot, unless that is newer.
     pub(super) fn save_snapshot(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-        let _snapshot_lock = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = load_head(&*self.disk)?;
-        if before
-            .as_ref()
-            .is_some_and(|head| head.meta.last_log_id > meta.last_log_id)
-        {
-            return Ok(());
-        }
-
-        // The slots are 0 and 1. Take the one that is not in use.
-        let slot = before.as_ref().map_or(0, |head| 1 - head.slot);
-        let head = SnapshotHead {
-            slot,
-            bytes: body.len() as u64,
-            checksum: crc32fast::hash(body),
-            meta: meta.clone(),
-        };
-        // The new body is complete on disk before the head names it. The old one is deleted last.
-        let mut changes = self.list_deletions(slot)?;
-        changes.extend(put_large(&slot_prefix(slot), body));
-        self.disk.write(changes)?;
-        self.disk
-            .write(vec![DiskWrite::Put(HEAD_KEY.to_vec(), encode(&head)?)])?;
-        self.disk.write(self.list_deletions(1 - slot)?)
+        let _snapshot_lock = self.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        snapshots::save(&*self.disk, meta, body)
     }
-
-    /// Lists the writes that empty a slot.
-    fn list_deletions(&self, slot: u8) -> io::Result<Vec<DiskWrite>> {
-        let records = self.disk.scan(&slot_prefix(slot))?;
-        Ok(records
-            .into_iter()
-            .map(|(key, _)| DiskWrite::Delete(key))
-            .collect())
-    }
-}
-
-fn slot_prefix(slot: u8) -> Vec<u8> {
-    [BODY_PREFIX, &[slot], b"/"].concat()
-}
-
-fn load_head(disk: &dyn Disk) -> io::Result<Option<SnapshotHead>> {
-    disk.scan(HEAD_KEY)?
-        .into_iter()
-        .next()
-        .map(|(_, value)| decode(&value))
-        .transpose()
-}
-
-fn load_snapshot(disk: &dyn Disk) -> io::Result<Option<(SnapshotHead, Vec<u8>)>> {
-    let Some(head) = load_head(disk)? else {
-        return Ok(None);
-    };
-    let body = join_large(disk.scan(&slot_prefix(head.slot))?);
-    if body.len() as u64 != head.bytes || crc32fast::hash(&body) != head.checksum {
-        return Err(io::Error::other("the snapshot does not match its checksum"));
-    }
-    Ok(Some((head, body)))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -453,8 +324,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let _snapshot_lock = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(load_snapshot(&*self.disk)?.map(|(head, body)| Snapshot {
+        let _snapshot_lock = self.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(snapshots::load(&*self.disk)?.map(|(head, body)| Snapshot {
             meta: head.meta,
             snapshot: body,
         }))

@@ -11,7 +11,7 @@ use openraft::ChangeMembers;
 
 use crate::{Consensus, MemberAddress};
 
-/// Time limit for a change. If one takes longer, the next check finds it done or not.
+/// Time limit for a change. A change that exceeds it may still be committed later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Consensus {

@@ -131,6 +131,12 @@ fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(what.to_string())))
 }
 
+/// An older member answers `Unimplemented` and quotes the kind of message. A gRPC server that is no
+/// member answers `Unimplemented` too, but without the quote.
+fn is_unknown_to_peer(kind: MessageKind, status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::Unimplemented && status.message().contains(kind.as_str())
+}
+
 impl Peer {
     fn client(&self) -> Result<RaftServiceClient<Channel>, RPCError<TypeConfig>> {
         self.client.clone().map_err(unreachable)
@@ -176,14 +182,7 @@ impl Peer {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload)
                 .map(Some)
                 .map_err(unreadable),
-            // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC
-            // servers do not quote it.
-            Ok(Err(status))
-                if status.code() == tonic::Code::Unimplemented
-                    && status.message().contains(kind.as_str()) =>
-            {
-                Ok(None)
-            }
+            Ok(Err(status)) if is_unknown_to_peer(kind, &status) => Ok(None),
             Ok(Err(status)) => Err(Fault::from_status(&status).0),
             Err(_) => Err(Fault::new(Code::UNREACHABLE, "no answer in time")),
         }
@@ -213,6 +212,7 @@ impl Peer {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = Vec<u8>;
 
+    /// Sends a heartbeat. `Err` means no answer, and `Ok(Err(_))` that the peer rejects it.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -221,7 +221,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let prev_log_id = rpc.prev_log_id;
         let last_log_id = rpc.last_log_id();
         let request = wire::AppendRequest::from(rpc);
-        // The option's time limit is one heartbeat interval, but Raft also uses a later answer.
+        // `_option` allows only one heartbeat interval. Wait longer, because openraft can still use
+        // a late answer.
         match self.call(MessageKind::Append, &request, ASK_TIMEOUT).await {
             Ok(wire::UnaryAppendResponse::Success) => Ok(Ok(last_log_id)),
             Ok(wire::UnaryAppendResponse::HigherVote(vote)) => {
@@ -234,7 +235,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
             Err(error) => {
-                // Otherwise every read would dial a peer that is down.
+                // Each linearizable read causes a heartbeat. Without a pause, each would dial a
+                // peer that is down.
                 tokio::time::sleep(RECONNECT_PAUSE).await;
                 Err(error)
             }
@@ -260,8 +262,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let template = self.envelope(MessageKind::Append, Vec::new());
             match append::send(client, template, input, option.hard_ttl()).await {
                 Err(status) => {
-                    // The library pauses only inside the stream of requests. Without a connection
-                    // nothing reads that stream, so pause here.
+                    // openraft's backoff takes effect only when `input` is polled. Without a
+                    // connection nothing polls it, so pause here before openraft retries.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                     Err(unreachable(status))
                 }

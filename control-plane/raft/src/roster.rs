@@ -70,25 +70,9 @@ impl Roster {
         member: u64,
         started_empty: bool,
     ) -> Result<Self, Fault> {
-        let stored = disk
-            .scan(KEY)
-            .and_then(|found| found.first().map(|(_, bytes)| decode(bytes)).transpose());
-        let record: RosterRecord = match stored.map_err(|e| corrupt(path, e))? {
+        let record = match load(&**disk).map_err(|e| corrupt(path, e))? {
             Some(record) => record,
-            None => {
-                let own = if started_empty {
-                    rand::random_range(UNNAMED + 1..u64::MAX)
-                } else {
-                    // A log without a roster comes from an older build or from a restore.
-                    UNNAMED
-                };
-                let record = RosterRecord {
-                    own,
-                    ..RosterRecord::default()
-                };
-                save(&**disk, &record)?;
-                record
-            }
+            None => create_record(&**disk, started_empty)?,
         };
         if record.rejected {
             return Err(reused_id_fault(member));
@@ -163,10 +147,12 @@ impl Roster {
     /// # Errors
     /// `MEMBER_ID_REUSED`.
     pub(super) fn verify_own_store_or_end(&self, expected: u64) -> Result<(), Fault> {
-        // The others record `UNNAMED` for a member that runs an older build, even if its store has
-        // an id. That is no mismatch, unless this store is new.
-        let is_known_as_unnamed = expected == UNNAMED && !self.started_empty;
-        if expected == self.record().own || is_known_as_unnamed {
+        if expected == self.record().own {
+            return Ok(());
+        }
+        // The peer may have met this member while it ran an older build, which reports no id. The
+        // store of that time has a log, so an empty store cannot be the same one.
+        if expected == UNNAMED && !self.started_empty {
             return Ok(());
         }
         Err(self.reject())
@@ -190,7 +176,8 @@ impl Roster {
     pub(super) fn reject(&self) -> Fault {
         // Record the rejection only for a store that started empty. A store with a log may try
         // again at its next start, because the peer may be a stray member of a former cluster.
-        if let Err(fault) = self.update(|record| record.rejected = self.started_empty) {
+        let is_permanent = self.started_empty;
+        if let Err(fault) = self.update(|record| record.rejected = is_permanent) {
             tracing::warn!(%fault, "cannot record that this member was rejected");
         }
         self.end(reused_id_fault(self.member));
@@ -244,6 +231,24 @@ impl Roster {
     pub(super) fn is_pending(&self) -> bool {
         matches!(*self.participation.borrow(), Participation::Pending)
     }
+}
+
+fn load(disk: &dyn Disk) -> io::Result<Option<RosterRecord>> {
+    let records = disk.scan(KEY)?;
+    records.first().map(|(_, bytes)| decode(bytes)).transpose()
+}
+
+/// Gives the store its id, and saves that with an empty roster.
+fn create_record(disk: &dyn Disk, started_empty: bool) -> Result<RosterRecord, Fault> {
+    let own = if started_empty {
+        rand::random_range(UNNAMED + 1..u64::MAX)
+    } else {
+        // A log without a roster comes from an older build or from a restore.
+        UNNAMED
+    };
+    let record = RosterRecord { own, ..RosterRecord::default() };
+    save(disk, &record)?;
+    Ok(record)
 }
 
 fn save(disk: &dyn Disk, record: &RosterRecord) -> Result<(), Fault> {

@@ -69,8 +69,8 @@ impl RaftRpc {
 
     /// Ends this member if the sender knows it by another store, which means that it lost its data.
     fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
-        // A sender without a cluster may have its roster from any cluster. It must not end a member
-        // that has a cluster.
+        // A sender that has not joined yet passes `check_epoch`, although its roster may come from
+        // another cluster. So a member that has joined does not end on that sender's word.
         if envelope.epoch == NO_CLUSTER && self.epoch.get() != NO_CLUSTER {
             return Ok(());
         }
@@ -152,6 +152,17 @@ pub(super) fn encode_response<T: Serialize>(
     }))
 }
 
+async fn receive_snapshot_body(stream: &mut Streaming<pb::Envelope>) -> Result<Vec<u8>, Status> {
+        let mut body = Vec::new();
+        while let Some(piece) = stream.message().await? {
+            if body.len() + piece.payload.len() > MAX_SNAPSHOT {
+                return Err(Status::resource_exhausted("the snapshot is too large"));
+            }
+            body.extend_from_slice(&piece.payload);
+        }
+    Ok(body)
+}
+
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
@@ -227,14 +238,8 @@ impl RaftService for RaftRpc {
         self.admit(&head).await?;
         let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
 
-        let mut body = Vec::new();
-        while let Some(piece) = stream.message().await? {
-            if body.len() + piece.payload.len() > MAX_SNAPSHOT {
-                return Err(Status::resource_exhausted("the snapshot is too large"));
-            }
-            body.extend_from_slice(&piece.payload);
-        }
-
+        let body = receive_snapshot_body(&mut stream).await?;
+        // Rejects a snapshot whose format is too new for this build.
         ClusterState::check_level(&body)?;
         let installed = self
             .raft

@@ -214,24 +214,14 @@ impl Config {
         let key_file_error =
             |cause: String| invalid(format!("sealing_key_file {}: {cause}", path.display()));
         let file = std::fs::metadata(path).map_err(|e| key_file_error(e.to_string()))?;
-        // Kubernetes mounts a Secret for root, and lets the pod read it through a group.
-        let is_mounted = file.uid() == 0 && file.gid() != 0;
-        // So such a file may be readable by its group. Any other is for its owner alone.
-        let forbidden_bits = if is_mounted { 0o037 } else { 0o077 };
-        if file.mode() & forbidden_bits != 0 {
+        if !is_private(&file) {
             return Err(key_file_error(
                 "users other than its owner can read it; run chmod 600".into(),
             ));
         }
 
         let text = std::fs::read_to_string(path).map_err(|e| key_file_error(e.to_string()))?;
-        let keys: Option<Vec<_>> = text
-            // Skip a byte order mark.
-            .trim_start_matches('\u{feff}')
-            .split_whitespace()
-            .map(|line| hex::decode(line).ok()?.try_into().ok().map(SealingKey))
-            .collect();
-        keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+        parse_sealing_keys(&text).ok_or_else(|| {
             key_file_error(
                 "each line must have 64 hex digits; create them with: openssl rand -hex 32".into(),
             )
@@ -264,4 +254,23 @@ impl Config {
             })
             .collect()
     }
+}
+
+/// Whether only the file's owner has access. Kubernetes mounts a Secret for root and lets the pod
+/// read it through a group, so such a file may also be readable by its group.
+fn is_private(file: &std::fs::Metadata) -> bool {
+    let is_mounted_secret = file.uid() == 0 && file.gid() != 0;
+    let forbidden_bits = if is_mounted_secret { 0o037 } else { 0o077 };
+    file.mode() & forbidden_bits == 0
+}
+
+/// Parses lines of 64 hex digits. Returns `None` if a line is invalid, or if there is no key.
+fn parse_sealing_keys(text: &str) -> Option<Vec<SealingKey>> {
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+    let mut keys = Vec::new();
+    for line in text.trim_start_matches(BYTE_ORDER_MARK).split_whitespace() {
+        let bytes = hex::decode(line).ok()?;
+        keys.push(SealingKey(bytes.try_into().ok()?));
+    }
+    (!keys.is_empty()).then_some(keys)
 }

@@ -194,16 +194,16 @@ impl fmt::Debug for Acceptor {
 
 /// Detects whether the client speaks TLS, and if so runs the handshake.
 async fn run_handshake(
-    mut io: AcceptedConnection,
+    mut socket: AcceptedConnection,
     keys: Keys,
     alpn: Alpn,
     accepts_plain: bool,
 ) -> io::Result<AcceptedConnection> {
-    let first_byte = io.read_u8().await?;
+    let first_byte = socket.read_u8().await?;
     let is_plain = first_byte != TLS_HANDSHAKE_BYTE;
     if is_plain && !accepts_plain {
-        io.write_all(PLAIN_REFUSED).await?;
-        io.shutdown().await?;
+        socket.write_all(PLAIN_REFUSED).await?;
+        socket.shutdown().await?;
         let fault = Fault::new(Code::NOT_ENCRYPTED, "a client did not use TLS").hint(
             "use https://; a node without a certificate needs a token: kctl node token create",
         );
@@ -211,21 +211,22 @@ async fn run_handshake(
     }
 
     // Put the first byte back, because it belongs to the handshake or to the request.
-    let permit = io.peer.connection.clone();
-    let io: Io = Box::new(AcceptedConnection {
+    let permit = socket.peer.connection.clone();
+    let whole_stream: Io = Box::new(AcceptedConnection {
         first_byte: Some(first_byte),
-        ..io
+        ..socket
     });
     let (io, certificate) = if is_plain {
-        (io, None)
+        (whole_stream, None)
     } else {
-        keys.accept(io, alpn).await?
+        keys.accept(whole_stream, alpn).await?
     };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
         permit.mark_authenticated();
     }
 
-    // Wrap the stream again, to attach the client's certificate.
+    // `io` now hides the socket's `peer`. The server reads it from this outer wrapper, which also
+    // has the client's certificate.
     Ok(AcceptedConnection {
         first_byte: None,
         io,

@@ -4,8 +4,8 @@
 //! satisfy the [`AccessRule`] of the method or route, and then gets a [`Permit`], which counts
 //! against its limit of concurrent requests. A cluster that needs no credentials allows everything.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+mod request_counts;
+
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -18,7 +18,6 @@ use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 
 use super::acceptor::ConnectionPeer;
@@ -27,6 +26,9 @@ use super::forward::{self, FORWARDED};
 use super::new_tokens::wait_for_token;
 use super::table::AccessRule;
 use crate::config::Config;
+use request_counts::RequestCounts;
+
+pub use request_counts::Permit;
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
 const MAX_CLIENT_NAME_CHARS: usize = 200;
@@ -237,20 +239,15 @@ impl Authorizer {
         certificate: CertificateStatus,
     ) -> Result<Caller, Fault> {
         let verified = match certificate {
-            // A node that was off for a while may still renew its expired certificate.
             CertificateStatus::Expired { shown, at, .. }
-                if rule.endpoint == RENEW_METHOD
-                    && matches!(shown.holder.subject, Subject::Node(_))
-                    && Timestamp::now().since(at) < self.renew_expired_ms =>
+                if rule.endpoint == RENEW_METHOD && self.may_renew(&shown.holder.subject, at) =>
             {
                 shown
             }
             other => other.into_valid()?,
         };
 
-        let must_check_revocation = !METHODS_ACCEPTING_REVOKED.contains(&rule.endpoint)
-            && !BOOT_METHODS.contains(&rule.endpoint);
-        if must_check_revocation {
+        if !is_revocation_left_to_handler(rule) {
             self.consensus
                 .with_state(|state| check_holder(state, &verified.holder))?;
         }
@@ -258,6 +255,12 @@ impl Authorizer {
             name: verified.holder.subject.to_string(),
             privilege: Privilege::Machine(verified),
         })
+    }
+
+    /// A node that was off for a while may still renew its expired certificate. A member may not.
+    fn may_renew(&self, subject: &Subject, expired_at: Timestamp) -> bool {
+        matches!(subject, Subject::Node(_))
+            && Timestamp::now().since(expired_at) < self.renew_expired_ms
     }
 
     /// Returns once the caller's token is revoked or has expired. Never returns for other callers.
@@ -278,6 +281,10 @@ impl Authorizer {
             }
         }
     }
+}
+
+fn is_revocation_left_to_handler(rule: &AccessRule) -> bool {
+    METHODS_ACCEPTING_REVOKED.contains(&rule.endpoint) || BOOT_METHODS.contains(&rule.endpoint)
 }
 
 fn only_for_login(id: &str) -> Fault {
@@ -350,52 +357,4 @@ fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
         "people need a token with the role {}",
         rule.role.unwrap_or(Role::Admin)
     )))
-}
-
-/// Counts the requests of each caller.
-#[derive(Clone, Debug, Default)]
-struct RequestCounts(Arc<Mutex<BTreeMap<String, usize>>>);
-
-/// Counts as one running request of a caller until it is dropped.
-#[derive(Debug)]
-pub struct Permit {
-    caller_name: String,
-    request_counts: RequestCounts,
-}
-
-impl RequestCounts {
-    fn acquire(&self, caller_name: String, limit: usize) -> Result<Permit, Fault> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(caller_name.clone()).or_default();
-        if *count >= limit {
-            let message = format!(
-                "{caller_name} already has {} at the same time, the limit",
-                plural::count(limit, "request")
-            );
-            return Err(
-                Fault::new(Code::TOO_MANY_REQUESTS, message).hint("wait for the others to end")
-            );
-        }
-        *count += 1;
-        Ok(Permit {
-            caller_name,
-            request_counts: self.clone(),
-        })
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut counts = self
-            .request_counts
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = counts.get_mut(&self.caller_name) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&self.caller_name);
-            }
-        }
-    }
 }

@@ -45,14 +45,17 @@ impl Forwarder {
         caller: &Caller,
         headers: &HeaderMap,
     ) -> Option<String> {
-        // Members can call the leader directly. Forwarding at most once prevents loops.
-        let is_member = caller.certificate().is_some() && caller.node().is_none();
         let any_member_can_answer = rule.local;
-        if any_member_can_answer
-            || self.publisher.is_leader()
-            || is_member
-            || headers.contains_key(FORWARDED)
-        {
+        if any_member_can_answer || self.publisher.is_leader() {
+            return None;
+        }
+        // Members can call the leader directly.
+        let is_member = caller.certificate().is_some() && caller.node().is_none();
+        if is_member {
+            return None;
+        }
+        // Forwarding at most once prevents loops.
+        if headers.contains_key(FORWARDED) {
             return None;
         }
         // A leader below this feature level ignores the `FORWARDED` header, and would treat this
@@ -66,11 +69,12 @@ impl Forwarder {
         }
 
         let leader = self.publisher.leader_url()?;
-        match headers.get(REDIRECT_UNLESS) {
-            // The client prefers a redirect, unless it cannot reach this leader itself.
-            Some(unreachable_leader) if unreachable_leader != leader.as_str() => None,
-            _ => Some(leader),
-        }
+        // With this header, a client asks to be redirected instead. Its value names the one
+        // exception: a leader that the client cannot reach itself.
+        let Some(unreachable_leader) = headers.get(REDIRECT_UNLESS) else {
+            return Some(leader);
+        };
+        (unreachable_leader == leader.as_str()).then_some(leader)
     }
 
     /// Each request gets a connection of its own: thousands of agents' streams would exceed the

@@ -115,7 +115,7 @@ where
         request: Request<Body>,
         caller: Caller,
     ) -> Result<Response<Body>, Infallible> {
-        // An agent's session lasts long, and so would a large buffer for it.
+        // Small frames save memory in the thousands of streams that agents keep open.
         let is_agent_session = request.uri().path().ends_with("/Session");
         let request = if is_agent_session {
             request.map(split_into_pieces)
@@ -123,15 +123,20 @@ where
             request
         };
         let response = caller.scope(self.service.call(request)).await?;
+        Ok(self.add_leader_url(response))
+    }
 
-        let fault =
-            Status::from_header_map(response.headers()).map(|status| Fault::from_status(&status).0);
-        Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
-            Some(fault) => fault
-                .to_status(self.forwarder.publisher.leader_url().as_deref())
-                .into_http(),
-            None => response,
-        })
+    /// Adds the leader's URL to a `NOT_LEADER` response, and leaves any other unchanged.
+    fn add_leader_url(&self, response: Response<Body>) -> Response<Body> {
+        let Some(status) = Status::from_header_map(response.headers()) else {
+            return response;
+        };
+        let (fault, _) = Fault::from_status(&status);
+        if fault.code != Code::NOT_LEADER {
+            return response;
+        }
+        let leader_url = self.forwarder.publisher.leader_url();
+        fault.to_status(leader_url.as_deref()).into_http()
     }
 
     /// Forwards the request. If the leader is unreachable, the local handler answers: it names the
@@ -189,7 +194,7 @@ fn make_revocable(
     response.map(|body| {
         Body::new(RevocableBody {
             body,
-            revoked: Some(Box::pin(interruption)),
+            interruption: Some(Box::pin(interruption)),
             _permit: permit,
         })
     })
@@ -200,7 +205,7 @@ fn make_revocable(
 struct RevocableBody {
     body: Body,
     /// `None` once the body has ended early.
-    revoked: Option<Pin<Box<dyn Future<Output = Fault> + Send>>>,
+    interruption: Option<Pin<Box<dyn Future<Output = Fault> + Send>>>,
     _permit: Option<Permit>,
 }
 
@@ -212,12 +217,12 @@ impl hyper::body::Body for RevocableBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(revoked) = &mut self.revoked else {
+        let Some(interruption) = &mut self.interruption else {
             return Poll::Ready(None);
         };
-        if let Poll::Ready(fault) = revoked.as_mut().poll(cx) {
+        if let Poll::Ready(fault) = interruption.as_mut().poll(cx) {
             // gRPC ends a stream with its status in the trailers.
-            self.revoked = None;
+            self.interruption = None;
             let status = fault.to_status(None);
             let mut trailers = http::HeaderMap::new();
             status.add_header(&mut trailers)?;
@@ -227,7 +232,7 @@ impl hyper::body::Body for RevocableBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.revoked.is_none() || self.body.is_end_stream()
+        self.interruption.is_none() || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> hyper::body::SizeHint {
@@ -235,9 +240,11 @@ impl hyper::body::Body for RevocableBody {
     }
 }
 
-/// Splits the stream of an agent into small frames, so that one large message does not leave a
-/// large buffer behind ([`kctl_shared::codec::ShrinkingDecoder`]). tonic reserves a message's size
-/// on top of the part that has arrived, so small frames keep the excess small.
+/// Splits the stream of an agent into small frames, to keep tonic's receive buffer small.
+///
+/// When a message begins, tonic reserves its whole size in addition to the bytes that have arrived.
+/// A message that arrives in one frame would thus take twice its size. See also
+/// [`kctl_shared::codec::ShrinkingDecoder`].
 fn split_into_pieces(body: Body) -> Body {
     let split = |data| {
         stream::iter(

@@ -13,28 +13,24 @@
 //! [`MemberIdentity::run`]. On the leader, that task also creates the first administrator's token,
 //! and registers the tokens of `[node_tokens]` in the configuration.
 //!
-//! A cluster is *secured* once its replicated state says that it uses certificates. If it was
-//! created without encryption, it requires credentials only later, when all machines speak TLS.
-//!
 //! [`Material`] is a certificate with its key and the trusted authorities. Its flag `always` means
 //! that even `http://` addresses are dialled with TLS. [`Keys`] holds the material that is in use.
+
+mod admin_token;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_core::state::Command;
-use kctl_core::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord};
+use kctl_core::state::access::{AccessChange, SealedAuthority};
 use kctl_net::network::Network;
-use kctl_net::tls::{
-    self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private,
-};
+use kctl_net::tls::{self, Authority, Keys, Material, fingerprint, join_token, read, write_private};
 use kctl_raft::Consensus;
-use kctl_shared::certificate::{DAY_MS, Subject};
+use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
 use kctl_shared::time::Timestamp;
 use kctl_storage::vault::Vault;
 use tokio_util::sync::CancellationToken;
@@ -47,15 +43,8 @@ use crate::membership::levels::Levels;
 const CERTIFICATES_FILE: &str = "certificates";
 /// In the data directory: a new authority, until the cluster has stored it.
 const NEW_AUTHORITY_FILE: &str = "authority";
-/// In the data directory: the first administrator's token, until it was used. An empty file asks
-/// the leader for a new one.
-const ADMIN_TOKEN_FILE: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
 pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the first administrator may take to log in. Then the leader creates a new token.
-const FIRST_LOGIN_MS: u64 = DAY_MS;
-/// The lifetime of a token from `admin_token_file`.
-const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 /// Keeps the key of the authority apart from other sealed data.
 const SEALING_CONTEXT: &str = "certificate authority";
 
@@ -116,8 +105,11 @@ pub async fn obtain_first_certificate(
     network: Arc<dyn Network>,
 ) -> Result<(), Fault> {
     let has_certificate = keys.can_serve();
+    if has_certificate || !config.is_encrypted() {
+        return Ok(());
+    }
     // A member that has run before knows the authority, and uses `reissue_if_unusable` instead.
-    if has_certificate || !config.is_encrypted() || has_store(config) {
+    if has_store(config) {
         return Ok(());
     }
 
@@ -196,47 +188,6 @@ fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     Ok(authority)
 }
 
-/// Where the first administrator's token comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TokenOrigin {
-    /// The operator provides it in `admin_token_file`.
-    Configured,
-    /// The leader generates and prints it, so it is good for only one login.
-    Generated,
-}
-
-/// Builds the record under which the replicated state keeps the first administrator's token.
-fn first_admin_record(token: &Token, origin: TokenOrigin) -> TokenRecord {
-    let once = origin == TokenOrigin::Generated;
-    let lifetime_ms = match origin {
-        TokenOrigin::Generated => FIRST_LOGIN_MS,
-        TokenOrigin::Configured => CONFIGURED_TOKEN_MS,
-    };
-    let purpose = TokenPurpose::Requests {
-        role: Role::Admin,
-        group: None,
-        once,
-    };
-    TokenRecord::new(
-        token.hash(),
-        purpose,
-        "first administrator".into(),
-        Timestamp::now(),
-        lifetime_ms,
-    )
-}
-
-fn is_cluster_admin(token: &TokenRecord) -> bool {
-    matches!(
-        token.purpose,
-        TokenPurpose::Requests {
-            role: Role::Admin,
-            group: None,
-            ..
-        }
-    )
-}
-
 impl MemberIdentity {
     fn file(&self, name: &str) -> PathBuf {
         self.config.data_dir.join(name)
@@ -273,11 +224,7 @@ impl MemberIdentity {
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`,
     /// `CERTIFICATE_INVALID`.
     pub fn reissue_if_unusable(&self) -> Result<(), Fault> {
-        // The operator is responsible for the names in a configured certificate.
-        let has_right_host_names = self.config.tls.cert_file.is_some()
-            || CertificateNames::from_config(&self.config)?
-                .match_certificate(&self.keys.material());
-        if has_right_host_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
+        if self.has_usable_certificate()? {
             return Ok(());
         }
 
@@ -297,6 +244,14 @@ impl MemberIdentity {
             // Without an authority, the member cannot issue a certificate, and keeps what it has.
             None => Ok(()),
         }
+    }
+
+    fn has_usable_certificate(&self) -> Result<bool, Fault> {
+        // The operator is responsible for the names in a configured certificate.
+        let has_right_host_names = self.config.tls.cert_file.is_some()
+            || CertificateNames::from_config(&self.config)?
+                .match_certificate(&self.keys.material());
+        Ok(has_right_host_names && self.keys.can_serve() && self.keys.expired_at().is_none())
     }
 
     /// The authority that issues certificates now, with its key. `None` if the cluster has none.
@@ -370,47 +325,6 @@ impl MemberIdentity {
         self.consensus.watch_leadership().borrow().is_leader
     }
 
-    /// Makes sure that an administrator can log in to an encrypted cluster.
-    async fn ensure_admin_access(&self) -> Result<(), Fault> {
-        let now = Timestamp::now();
-        let (requires_credentials, has_admin) = self.consensus.with_state(|state| {
-            let has_admin = state
-                .access
-                .tokens
-                .values()
-                .any(|token| is_cluster_admin(token) && token.is_valid(now));
-            (state.access.required, has_admin)
-        });
-
-        // An operator asks for a new token by leaving an empty file.
-        let is_secured = self.consensus.with_state(|state| state.access.is_secured());
-        let is_token_requested = is_secured
-            && self
-                .file(ADMIN_TOKEN_FILE)
-                .metadata()
-                .is_ok_and(|file| file.len() == 0);
-        let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
-        if needs_token && self.is_leader() {
-            // Members below this feature level cannot decode commands about tokens.
-            self.levels.require(Level::TWO).await?;
-            if is_secured {
-                self.create_admin_token().await?;
-            } else {
-                self.secure_new_cluster().await?;
-            }
-        }
-
-        if requires_credentials {
-            self.delete_used_admin_token();
-            // Every member needs the vault's key to encrypt the dashboard's session cookies, but
-            // only the leader can create that key.
-            if self.is_leader() {
-                self.vault.ensure_key().await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Replaces this member's certificate if it is old, or if the issuer or the names have changed.
     /// Certificates from the configuration are only read again.
     fn renew(&self) -> Result<(), Fault> {
@@ -428,17 +342,7 @@ impl MemberIdentity {
         }
 
         let material = self.keys.material();
-        let has_current_issuer = self.consensus.with_state(|state| {
-            state
-                .access
-                .issuer()
-                // A chain ends with the certificate of the authority that issued it.
-                .is_some_and(|issuer| material.chain.ends_with(issuer))
-        });
-        let needs_new_certificate = !has_current_issuer
-            || self.keys.needs_renewal()
-            || !CertificateNames::from_config(&self.config)?.match_certificate(&material);
-        if needs_new_certificate {
+        if self.needs_new_certificate(&material)? {
             if let Some(authority) = self.authority()? {
                 self.issue_own_certificate(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
@@ -458,97 +362,19 @@ impl MemberIdentity {
         Ok(())
     }
 
-    /// Creates and prints a one-time administrator's token in a cluster that is already secured.
-    async fn create_admin_token(&self) -> Result<(), Fault> {
-        let authority_fingerprint = self.issuer()?;
-        let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
-        let change = AccessChange::CreateToken {
-            id: token.id(),
-            token: first_admin_record(&token, TokenOrigin::Generated),
-        };
-
-        // Write the token before the commit, so that a crash cannot lose it.
-        self.write_admin_token(&token)?;
-        self.commit(change).await?;
-        self.delete_new_authority_file();
-        self.print_login_command(&token, authority_fingerprint)
-    }
-
-    /// Commits a new cluster's authority and its first administrator's token. From then on, the
-    /// cluster requires credentials.
-    async fn secure_new_cluster(&self) -> Result<(), Fault> {
-        // The cluster needs no authority if the operator provides all certificates.
-        let authority = if self.config.tls.cert_file.is_some() {
-            None
-        } else {
-            Some(load_or_create_authority(&self.config)?)
-        };
-        let authority_fingerprint = match &authority {
-            Some(authority) => Some(fingerprint(&authority.certificate)?),
-            None => self.issuer()?,
-        };
-
-        let (token, origin) = match &self.config.tls.admin_token_file {
-            Some(path) => (read(path)?.parse::<Token>()?, TokenOrigin::Configured),
-            None => {
-                let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
-                (token, TokenOrigin::Generated)
-            }
-        };
-        let record = first_admin_record(&token, origin);
-
-        let sealed_authority = match authority {
-            Some(authority) => Some(self.seal(authority).await?),
-            None => None,
-        };
-        let change = AccessChange::Secure {
-            authority: sealed_authority,
-            id: token.id(),
-            token: record,
-            required: true,
-        };
-
-        if origin == TokenOrigin::Generated {
-            // Write the token before the commit, so that a crash cannot lose it.
-            self.write_admin_token(&token)?;
+    fn needs_new_certificate(&self, material: &Material) -> Result<bool, Fault> {
+        let has_current_issuer = self.consensus.with_state(|state| {
+            state
+                .access
+                .issuer()
+                // A chain ends with the certificate of the authority that issued it.
+                .is_some_and(|issuer| material.chain.ends_with(issuer))
+        });
+        if !has_current_issuer || self.keys.needs_renewal() {
+            return Ok(true);
         }
-        self.commit(change).await?;
-        self.delete_new_authority_file();
-        if origin == TokenOrigin::Generated {
-            self.print_login_command(&token, authority_fingerprint)?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the local copy of the authority, which a secured cluster has in its state.
-    fn delete_new_authority_file(&self) {
-        drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
-    }
-
-    fn write_admin_token(&self, token: &Token) -> Result<(), Fault> {
-        let text = format!("{token}\n");
-        write_private(&self.file(ADMIN_TOKEN_FILE), text.as_bytes()).map_err(|e| {
-            Fault::new(
-                Code::IO,
-                format!("cannot write the first administrator's token: {e}"),
-            )
-        })
-    }
-
-    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA
-    /// file.
-    fn print_login_command(&self, token: &Token, pin: Option<Digest>) -> Result<(), Fault> {
-        let url = self.config.address()?.encrypted().grpc;
-        let ca = match &self.config.tls.ca_file {
-            Some(path) if pin.is_none() => format!(" --ca-file {}", path.display()),
-            _ => String::new(),
-        };
-        // The token stays out of the log, which others may read.
-        println!(
-            "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} \
-             --token {token}"
-        );
-        Ok(())
+        let names = CertificateNames::from_config(&self.config)?;
+        Ok(!names.match_certificate(material))
     }
 
     pub(super) async fn commit(&self, change: AccessChange) -> Result<(), Fault> {
@@ -562,25 +388,5 @@ impl MemberIdentity {
         outcome
             .into_iter()
             .try_for_each(|outcome| outcome.map(drop))
-    }
-
-    /// Deletes the file with the first administrator's token once it was used.
-    fn delete_used_admin_token(&self) {
-        let path = self.file(ADMIN_TOKEN_FILE);
-        let Some(token) = std::fs::read_to_string(&path)
-            .ok()
-            .and_then(|text| text.parse::<Token>().ok())
-        else {
-            return;
-        };
-        let is_valid = self.consensus.with_state(|state| {
-            state
-                .access
-                .find(&token.id(), &token.hash(), Timestamp::now())
-                .is_ok()
-        });
-        if !is_valid {
-            drop(std::fs::remove_file(path));
-        }
     }
 }

@@ -61,12 +61,7 @@ impl WebhookConfig {
             _ => return Err(invalid("needs either url or url_file")),
         };
 
-        // `Url::parse` would drop or escape inner whitespace, and so read two URLs as one.
-        let text = Some(text.trim()).filter(|text| !text.contains(char::is_whitespace));
-        let url = text
-            .and_then(|text| Url::parse(text).ok())
-            .filter(|url| matches!(url.scheme(), "http" | "https"));
-        url.ok_or_else(|| {
+        parse_http_url(text.trim()).ok_or_else(|| {
             invalid(format!(
                 "{key} must hold one URL that starts with https:// or http://"
             ))
@@ -105,6 +100,15 @@ impl WebhookConfig {
         duration
             .ok_or_else(|| invalid("stalled_after must be a positive duration such as 15m or 2h"))
     }
+}
+
+fn parse_http_url(text: &str) -> Option<Url> {
+    // `Url::parse` would drop or escape inner whitespace, and so read two URLs as one.
+    if text.contains(char::is_whitespace) {
+        return None;
+    }
+    let url = Url::parse(text).ok()?;
+    matches!(url.scheme(), "http" | "https").then_some(url)
 }
 
 fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {

@@ -1,0 +1,226 @@
+//! Makes sure that an administrator can log in to an encrypted cluster. Every member checks this
+//! every few seconds, and the leader creates a token if one is needed.
+//!
+//! A cluster is *secured* once its replicated state says that it uses certificates. A new cluster
+//! commits that together with its certificate authority and its first token. A cluster that was
+//! created without encryption requires credentials only later, when all machines speak TLS.
+
+use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
+use kctl_net::tls::{Token, fingerprint, read, write_private};
+use kctl_shared::certificate::DAY_MS;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::time::Timestamp;
+
+use super::{MemberIdentity, NEW_AUTHORITY_FILE, load_or_create_authority};
+
+/// In the data directory: the first administrator's token, until it was used. An empty file asks
+/// the leader for a new one.
+const ADMIN_TOKEN_FILE: &str = "admin-token";
+/// How long the first administrator may take to log in. Then the leader creates a new token.
+const FIRST_LOGIN_MS: u64 = DAY_MS;
+/// The lifetime of a token from `admin_token_file`.
+const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
+
+/// Where the first administrator's token comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TokenOrigin {
+    /// The operator provides it in `admin_token_file`.
+    Configured,
+    /// The leader generates and prints it, so it is good for only one login.
+    Generated,
+}
+
+/// Builds the record under which the replicated state keeps the first administrator's token.
+fn first_admin_record(token: &Token, origin: TokenOrigin) -> TokenRecord {
+    let once = origin == TokenOrigin::Generated;
+    let lifetime_ms = match origin {
+        TokenOrigin::Generated => FIRST_LOGIN_MS,
+        TokenOrigin::Configured => CONFIGURED_TOKEN_MS,
+    };
+    let purpose = TokenPurpose::Requests {
+        role: Role::Admin,
+        group: None,
+        once,
+    };
+    TokenRecord::new(
+        token.hash(),
+        purpose,
+        "first administrator".into(),
+        Timestamp::now(),
+        lifetime_ms,
+    )
+}
+
+fn is_cluster_admin(token: &TokenRecord) -> bool {
+    matches!(
+        token.purpose,
+        TokenPurpose::Requests {
+            role: Role::Admin,
+            group: None,
+            ..
+        }
+    )
+}
+
+impl MemberIdentity {
+    pub(super) async fn ensure_admin_access(&self) -> Result<(), Fault> {
+        let now = Timestamp::now();
+        let (requires_credentials, has_admin) = self.consensus.with_state(|state| {
+            let mut tokens = state.access.tokens.values();
+            let has_admin = tokens.any(|token| is_cluster_admin(token) && token.is_valid(now));
+            (state.access.required, has_admin)
+        });
+        let is_secured = self.consensus.with_state(|state| state.access.is_secured());
+
+        let is_token_requested = is_secured && self.is_token_file_empty();
+        let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
+        if needs_token && self.is_leader() {
+            // Members below this feature level cannot decode commands about tokens.
+            self.levels.require(Level::TWO).await?;
+            if is_secured {
+                self.create_admin_token().await?;
+            } else {
+                self.secure_new_cluster().await?;
+            }
+        }
+
+        if requires_credentials {
+            self.delete_used_admin_token();
+            // A login to the dashboard needs the vault's key, which encrypts the session cookie.
+            // Only the leader can create that key.
+            if self.is_leader() {
+                self.vault.ensure_key().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_token_file_empty(&self) -> bool {
+        self.file(ADMIN_TOKEN_FILE).metadata().is_ok_and(|file| file.len() == 0)
+    }
+
+    /// Creates and prints a one-time administrator's token in a cluster that is already secured.
+    async fn create_admin_token(&self) -> Result<(), Fault> {
+        let authority_fingerprint = self.issuer()?;
+        let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+        let change = AccessChange::CreateToken {
+            id: token.id(),
+            token: first_admin_record(&token, TokenOrigin::Generated),
+        };
+        self.commit_generated_token(change, &token, authority_fingerprint).await
+    }
+
+    /// Commits a new cluster's authority and its first administrator's token. From then on, the
+    /// cluster requires credentials.
+    async fn secure_new_cluster(&self) -> Result<(), Fault> {
+        // The cluster needs no authority if the operator provides all certificates.
+        let authority = if self.config.tls.cert_file.is_some() {
+            None
+        } else {
+            Some(load_or_create_authority(&self.config)?)
+        };
+        let authority_fingerprint = match &authority {
+            Some(authority) => Some(fingerprint(&authority.certificate)?),
+            None => self.issuer()?,
+        };
+
+        let (token, origin) = match &self.config.tls.admin_token_file {
+            Some(path) => (read(path)?.parse::<Token>()?, TokenOrigin::Configured),
+            None => {
+                let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+                (token, TokenOrigin::Generated)
+            }
+        };
+        let record = first_admin_record(&token, origin);
+
+        let sealed_authority = match authority {
+            Some(authority) => Some(self.seal(authority).await?),
+            None => None,
+        };
+        let change = AccessChange::Secure {
+            authority: sealed_authority,
+            id: token.id(),
+            token: record,
+            required: true,
+        };
+
+        match origin {
+            TokenOrigin::Generated => {
+                self.commit_generated_token(change, &token, authority_fingerprint).await
+            }
+            TokenOrigin::Configured => {
+                self.commit(change).await?;
+                self.delete_new_authority_file();
+                Ok(())
+            }
+        }
+    }
+
+    /// Commits the `change` that creates `token`, and hands the token to the operator.
+    async fn commit_generated_token(
+        &self,
+        change: AccessChange,
+        token: &Token,
+        authority_fingerprint: Option<Digest>,
+    ) -> Result<(), Fault> {
+        // Write the token before the commit, so that a crash cannot lose it.
+        self.write_admin_token(token)?;
+        self.commit(change).await?;
+        self.delete_new_authority_file();
+        self.print_login_command(token, authority_fingerprint)
+    }
+
+    /// Deletes the local copy of the authority, which a secured cluster has in its state.
+    fn delete_new_authority_file(&self) {
+        drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
+    }
+
+    fn write_admin_token(&self, token: &Token) -> Result<(), Fault> {
+        let text = format!("{token}\n");
+        write_private(&self.file(ADMIN_TOKEN_FILE), text.as_bytes()).map_err(|e| {
+            Fault::new(
+                Code::IO,
+                format!("cannot write the first administrator's token: {e}"),
+            )
+        })
+    }
+
+    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA
+    /// file.
+    fn print_login_command(&self, token: &Token, pin: Option<Digest>) -> Result<(), Fault> {
+        let url = self.config.address()?.encrypted().grpc;
+        let ca = match &self.config.tls.ca_file {
+            Some(path) if pin.is_none() => format!(" --ca-file {}", path.display()),
+            _ => String::new(),
+        };
+        // The token stays out of the log, which others may read.
+        println!(
+            "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} \
+             --token {token}"
+        );
+        Ok(())
+    }
+
+    /// Deletes the file with the first administrator's token once it was used.
+    fn delete_used_admin_token(&self) {
+        let path = self.file(ADMIN_TOKEN_FILE);
+        let Some(token) = std::fs::read_to_string(&path)
+            .ok()
+            .and_then(|text| text.parse::<Token>().ok())
+        else {
+            return;
+        };
+        let is_valid = self.consensus.with_state(|state| {
+            state
+                .access
+                .find(&token.id(), &token.hash(), Timestamp::now())
+                .is_ok()
+        });
+        if !is_valid {
+            drop(std::fs::remove_file(path));
+        }
+    }
+}

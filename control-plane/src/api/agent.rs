@@ -1,6 +1,6 @@
 //! Serves the stream of one node agent.
 //!
-//! One task serves each stream. After the [`handshake`], it stores the agent's reports in the
+//! One task serves each stream. After the [`handshake`], it stores the agent's [`reports`] in the
 //! *inventory*, the leader's in-memory table of nodes. It sends the node's desired state (*spec*)
 //! whenever that changes, in the form for the agent's protocol version (*feature level*). Only a
 //! leader that a quorum confirms serves agents; the stream ends when it loses leadership.
@@ -13,6 +13,7 @@
 //!   While it waits, it holds only its own state.
 
 mod handshake;
+mod reports;
 mod updates;
 
 use std::pin::{Pin, pin};
@@ -21,15 +22,12 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::migrations::may_finish;
-use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::agent::agent_message::Body as FromAgent;
 use kctl_shared::proto::agent::agent_service_server::AgentService;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -40,15 +38,9 @@ use super::Api;
 use super::entities::Chunks;
 use crate::access::{Caller, FORWARDED, caller};
 use handshake::ConnectedAgent;
+use reports::heartbeat_ms;
 use updates::LastSent;
 
-/// The interval of heartbeats with few agents.
-const MIN_HEARTBEAT_MS: u32 = 2_000;
-/// The interval of heartbeats with many agents. It is half of an agent's lease for writing to Kong,
-/// and half of the silence after which operations name a node as a reason to wait.
-const MAX_HEARTBEAT_MS: u32 = 5_000;
-/// Most heartbeats a second that the leader wants to receive. They take a few hundredths of a core.
-const MAX_HEARTBEATS_PER_SECOND: u32 = 1_000;
 /// Time limit for an agent to introduce itself after connecting.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Messages queued for one agent. Each spec is complete, so few are ever queued.
@@ -57,7 +49,7 @@ const QUEUE_CAPACITY: usize = 4;
 #[derive(Clone, Debug)]
 pub struct AgentApi(pub Arc<Api>);
 
-/// Boxed, because the channel of each of thousands of agents has room for dozens of messages.
+/// Messages are boxed, because tokio allocates dozens of slots for a channel of any capacity.
 type Outgoing = mpsc::Sender<Box<pb::ControlMessage>>;
 
 #[tonic::async_trait]
@@ -211,9 +203,9 @@ impl AgentStream {
             return None;
         }
         // The session ends without an answer if the agent is silent, gone, or does not say hello.
-        let first = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming))
-            .await
-            .ok()??;
+        let Ok(Some(first)) = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming)).await else {
+            return None;
+        };
         let FromAgent::Hello(hello) = *first else {
             return None;
         };
@@ -265,6 +257,7 @@ impl AgentStream {
             ..
         } = &*self.api;
         let node = agent.handle.node.clone();
+        // Kept for the whole session, because a new heartbeat interval is sent as another welcome.
         let mut welcome = self.build_welcome();
         self.send(ToAgent::Welcome(welcome.clone())).await?;
 
@@ -273,7 +266,7 @@ impl AgentStream {
         updates.mark_changed();
         let mut last_sent = LastSent::default();
         let mut level = None;
-        // Made once, because all sessions contend for the lists of waiters behind these.
+        // Created outside the loop: each new wait takes a lock that all sessions share.
         let mut shutdown = pin!(self.api.shutdown.cancelled());
         let mut deposed = pin!(consensus.wait_until_deposed());
 
@@ -317,113 +310,12 @@ impl AgentStream {
         }
         Ok(())
     }
-
-    /// Sends the agent a new heartbeat interval if it changed by a quarter or more.
-    async fn adjust_heartbeat(&self, welcome: &mut pb::Welcome) -> Result<(), SessionEnded> {
-        let wanted = heartbeat_ms(self.api.inventory.session_count());
-        if wanted.abs_diff(welcome.heartbeat_ms) < wanted / 4 {
-            return Ok(());
-        }
-        welcome.heartbeat_ms = wanted;
-        self.send(ToAgent::Welcome(welcome.clone())).await
-    }
-
-    /// Whether the node has migrations to finish, and may do so now.
-    fn can_finish_migrations(&self, agent: &ConnectedAgent) -> bool {
-        let has_unfinished_migrations = self.api.inventory.with_fleet(|fleet| {
-            fleet.status(&agent.handle.node).is_some_and(|status| {
-                status
-                    .conditions
-                    .iter()
-                    .any(|condition| condition.code == Code::MIGRATIONS_UNFINISHED)
-            })
-        });
-        has_unfinished_migrations
-            && self.api.publisher.view(|sources| {
-                may_finish(
-                    sources.state,
-                    sources.fleet,
-                    &agent.handle.node,
-                    sources.now,
-                )
-            })
-    }
-
-    /// Stores a heartbeat in the inventory, with the reports that it may carry.
-    fn record_heartbeat(&self, agent: &ConnectedAgent, heartbeat: pb::Heartbeat, now: Timestamp) {
-        let inventory = &self.api.inventory;
-        inventory.record_heartbeat(&agent.handle, now);
-        if let Some(certificate) = heartbeat.certificate {
-            let report = CertificateReport::from_fields(
-                certificate.valid_from_ms,
-                certificate.valid_until_ms,
-                certificate.renewal_failure,
-            );
-            inventory.report_certificate(&agent.handle, report);
-        }
-        if let Some(pb::KongRocks { versions, modules }) = heartbeat.kong_rocks {
-            let shipped = kctl_shared::spec::KongLibraries {
-                rocks: versions.into_iter().collect(),
-                modules: modules.into_iter().collect(),
-            };
-            inventory.report_shipped(&agent.handle, shipped);
-        }
-    }
-
-    async fn handle_message(
-        &self,
-        agent: &mut ConnectedAgent,
-        body: Box<FromAgent>,
-        welcome: &mut pb::Welcome,
-    ) -> Result<(), SessionEnded> {
-        let now = Timestamp::now();
-        match *body {
-            FromAgent::Heartbeat(heartbeat) => {
-                let ack = pb::Ack { seq: heartbeat.seq };
-                self.record_heartbeat(agent, heartbeat, now);
-                self.send(ToAgent::Ack(ack)).await?;
-                if self.can_finish_migrations(agent) {
-                    self.send(ToAgent::FinishMigrations(pb::FinishMigrations {}))
-                        .await?;
-                }
-                self.adjust_heartbeat(welcome).await
-            }
-            FromAgent::Status(status) => {
-                let status: NodeStatus = status.try_into().map_err(|fault| {
-                    tracing::warn!(
-                        node = %agent.handle.node,
-                        %fault,
-                        "cannot decode the agent's status"
-                    );
-                    SessionEnded
-                })?;
-                // Update the node's replicated record first, if the facts about its Kong changed.
-                Box::pin(self.register(&agent.handle.node, &agent.identity, &status))
-                    .await
-                    .map_err(|_| SessionEnded)?;
-                self.api.inventory.ingest(&agent.handle, status, now);
-                Ok(())
-            }
-            FromAgent::References(references) => {
-                agent.reference_queries.deliver_answer(references);
-                Ok(())
-            }
-            // Only the first message of a stream may be a hello.
-            FromAgent::Hello(_) => Err(SessionEnded),
-        }
-    }
 }
 
 /// The next message of an agent; `None` once its stream has ended or failed. Cancel-safe.
 async fn receive(incoming: &mut Streaming<pb::AgentMessage>) -> Option<Box<FromAgent>> {
-    incoming.message().await.ok()??.body.map(Box::new)
-}
-
-/// Heartbeat interval for this number of agents.
-fn heartbeat_ms(agents: usize) -> u32 {
-    let interval_ms = u32::try_from(agents)
-        .unwrap_or(u32::MAX)
-        .saturating_mul(1_000)
-        / MAX_HEARTBEATS_PER_SECOND;
-    interval_ms.clamp(MIN_HEARTBEAT_MS, MAX_HEARTBEAT_MS)
+    match incoming.message().await {
+        Ok(Some(message)) => message.body.map(Box::new),
+        Ok(None) | Err(_) => None,
+    }
 }

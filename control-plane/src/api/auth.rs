@@ -6,16 +6,16 @@
 //! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
 //! are *join tokens*, which a new machine *redeems* for its first certificate.
 
+mod encryption;
+mod tokens;
+
 use kctl_core::state::Command;
 use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
-use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token, fingerprint};
-use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
+use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
+use kctl_shared::certificate::{DAY_MS, Holder, Subject};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::nonce;
+use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::auth_service_server::AuthService;
 use kctl_shared::time::Timestamp;
@@ -23,18 +23,11 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{Caller, Privilege, caller};
+use tokens::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms, token_view};
 
 /// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
 /// administrator still has access when they return.
 const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
-const DEFAULT_TTL_MS: u64 = 3_600_000;
-const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
-/// Most machines that may join with one token.
-const MAX_USES: u32 = 10_000;
-/// The `uses` in the view of a token that is not for joining.
-const USES_NOT_COUNTED: u32 = 0;
-/// Characters of a token's name.
-const MAX_NAME_CHARS: usize = 100;
 /// The reason in the audit log for requests that have no such field.
 const NO_REASON: &str = "";
 
@@ -90,49 +83,20 @@ impl Api {
         })
     }
 
-    /// The leader comes first, because it answers a joining machine at once.
+    /// This member, the leader, comes first, because it answers a joining machine at once.
     fn member_urls_leader_first(&self) -> Vec<String> {
-        let mut members: Vec<_> = self.consensus.members().into_iter().collect();
-        members.sort_by_key(|(id, _)| *id != self.consensus.id());
-        members
+        let mut members = self.consensus.members();
+        let leader = members.remove(&self.consensus.id());
+        leader
             .into_iter()
-            .map(|(_, member)| member.address.encrypted().grpc)
+            .chain(members.into_values())
+            .map(|member| member.address.encrypted().grpc)
             .collect()
     }
 
-    /// Creates the cluster's authority, without requiring credentials yet. Returns the first
-    /// administrator's token.
-    async fn begin_encryption(&self, reason: &str) -> Result<Token, Fault> {
-        self.levels.require(Level::TWO).await?;
-        self.ensure_agents_support_tls()?;
-
-        let predecessor = None;
-        let authority = Authority::new(predecessor)?;
-        let authority_fingerprint = fingerprint(&authority.certificate)?;
-        let no_member_urls = Vec::new();
-        let token = Token::new(rand::random(), Some(authority_fingerprint), no_member_urls);
-        let purpose = TokenPurpose::Requests {
-            role: Role::Admin,
-            group: None,
-            once: false,
-        };
-        let now = Timestamp::now();
-        let record = TokenRecord::new(
-            token.hash(),
-            purpose,
-            "administrator".into(),
-            now,
-            LOGIN_TTL_MS,
-        );
-
-        let change = AccessChange::Secure {
-            authority: Some(self.identity.seal(authority).await?),
-            id: token.id(),
-            token: record,
-            required: false,
-        };
-        self.change_access(change, reason).await?;
-        Ok(token)
+    /// The PEM certificates of the authorities in the replicated state.
+    fn trusted_authorities(&self) -> String {
+        self.consensus.with_state(|state| state.access.trusted_authorities())
     }
 
     /// The authority that issues certificates.
@@ -155,123 +119,9 @@ impl Api {
         let chain = self
             .authority()?
             .issue(holder, request, hosts, CERTIFICATE_LIFETIME)?;
-        let trusted = self
-            .consensus
-            .with_state(|state| state.access.trusted_authorities());
+        let trusted = self.trusted_authorities();
         Ok(v1::Certificate { chain, trusted })
     }
-}
-
-fn parse_token_name(text: &str) -> Result<String, Fault> {
-    if text.chars().count() > MAX_NAME_CHARS || text.chars().any(char::is_control) {
-        let message =
-            format!("the name of a token is one line of at most {MAX_NAME_CHARS} characters");
-        return Err(Fault::new(Code::TOKEN_NAME_INVALID, message).hint("choose a shorter --name"));
-    }
-    Ok(text.to_owned())
-}
-
-fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
-    // A request that leaves `uses` out has 0 there, and gets one use.
-    let uses = request.uses.max(1);
-    let is_unlimited_for_nodes = request.role == JoinRole::Node && uses == UNLIMITED_USES;
-    if uses > MAX_USES && !is_unlimited_for_nodes {
-        return Err(Fault::new(
-            Code::TOKEN_USES_INVALID,
-            format!("at most {MAX_USES} machines can join with one token"),
-        )
-        .hint("choose a lower --uses; for nodes also: --uses unlimited"));
-    }
-
-    let group = if request.group.is_empty() {
-        None
-    } else {
-        Some(request::parse_group(&request.group)?)
-    };
-    // `role` is either the kind of machine that joins, or the role of a person.
-    Ok(match JoinRole::parse(&request.role) {
-        Some(JoinRole::Node) => TokenPurpose::Nodes {
-            group: request::parse_group(&request.group)?,
-            uses,
-        },
-        Some(JoinRole::Member) => TokenPurpose::Members { uses },
-        None => TokenPurpose::Requests {
-            role: request.role.parse()?,
-            group,
-            once: false,
-        },
-    })
-}
-
-fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
-    let used = token.used();
-    let (role, group, uses) = match &token.purpose {
-        TokenPurpose::Requests { role, group, .. } => {
-            (role.as_str(), group.as_ref(), USES_NOT_COUNTED)
-        }
-        TokenPurpose::Nodes { group, uses } => (JoinRole::Node.as_str(), Some(group), *uses),
-        TokenPurpose::Members { uses } => (JoinRole::Member.as_str(), None, *uses),
-    };
-    let state = if token.revoked {
-        "revoked"
-    } else if token.expires_at <= now {
-        "expired"
-    } else if uses != USES_NOT_COUNTED && used >= uses {
-        "used"
-    } else {
-        "valid"
-    };
-    v1::TokenView {
-        id: id.to_owned(),
-        name: token.name.clone(),
-        role: role.to_owned(),
-        group: group.map(GroupName::to_string).unwrap_or_default(),
-        created_at: Some(token.created_at.to_proto()),
-        expires_at: Some(token.expires_at.to_proto()),
-        state: state.to_owned(),
-        used,
-        uses,
-    }
-}
-
-/// Identifies one use of a join token, so that a retry of the same request costs no second use.
-fn redemption_key(request: &v1::CertifyRequest) -> Digest {
-    let signing_request = Digest::of(&request.request);
-    let text = format!("{} {} {}", signing_request, request.subject, request.nonce);
-    Digest::of(text.as_bytes())
-}
-
-/// Builds the change that counts one use of a join token by `holder`.
-fn build_redemption(
-    token: &Token,
-    holder: Holder,
-    request: v1::CertifyRequest,
-) -> Result<AccessChange, Fault> {
-    let id = token.id();
-    let hash = token.hash();
-    let key = redemption_key(&request);
-
-    // The nonce identifies an agent's installation. It names a group only if the node is
-    // ephemeral, which means that it joins and leaves without approval.
-    if let Subject::Node(node) = holder.subject
-        && let Some(group) = nonce::group(&request.nonce)
-    {
-        let group = request::parse_group(group)?;
-        return Ok(AccessChange::RedeemEphemeral {
-            id,
-            hash,
-            node,
-            group,
-            key,
-        });
-    }
-    Ok(AccessChange::Redeem {
-        id,
-        hash,
-        subject: request.subject,
-        installation: holder.installation,
-        key,
-    })
 }
 
 #[tonic::async_trait]
@@ -356,9 +206,7 @@ impl AuthService for Api {
                 // An operator who provides the certificates also provides their authorities.
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
-                    None => self
-                        .consensus
-                        .with_state(|state| state.access.trusted_authorities()),
+                    None => self.trusted_authorities(),
                 },
             },
         };
@@ -377,21 +225,10 @@ impl AuthService for Api {
         } else {
             name
         };
-        let ttl = if request.ttl_ms == 0 {
-            DEFAULT_TTL_MS
-        } else {
-            request.ttl_ms
-        };
-        if ttl > MAX_TTL_MS {
-            let days = MAX_TTL_MS / DAY_MS;
-            let fault = Fault::new(
-                Code::TOKEN_TTL_INVALID,
-                format!("a token counts for at most {days} days"),
-            );
-            return Err(fault.hint("choose a shorter --ttl").into());
-        }
+        let ttl_ms = parse_ttl_ms(request.ttl_ms)?;
+        let replaces = None;
         Ok(Response::new(
-            self.mint_token(purpose, name, ttl, None, &request.reason)
+            self.mint_token(purpose, name, ttl_ms, replaces, &request.reason)
                 .await?,
         ))
     }
@@ -515,44 +352,15 @@ impl AuthService for Api {
             self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
                 .await?;
         }
-        let trusted = self
-            .consensus
-            .with_state(|state| state.access.trusted_authorities());
+        let trusted = self.trusted_authorities();
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
-    /// Takes one step towards an encrypted cluster. The first call creates the authority. A later
-    /// one makes credentials required, once every machine has a certificate.
     async fn encrypt(
         &self,
         request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
-        let v1::EncryptRequest { reason, force } = self.accept_as_leader(request).await?;
-        let (had_authority, requires_credentials) = self
-            .consensus
-            .with_state(|state| (state.access.is_secured(), state.access.required));
-        // Only the response to the first call has the administrator's token.
-        let token = if had_authority {
-            String::new()
-        } else {
-            self.begin_encryption(&reason).await?.to_string()
-        };
-
-        let machines_without_certificate = if requires_credentials {
-            Vec::new()
-        } else {
-            self.machines_without_newest_certificate(force).await?
-        };
-        if had_authority && !requires_credentials && machines_without_certificate.is_empty() {
-            self.change_access(AccessChange::Require, &reason).await?;
-        }
-        let trusted = self
-            .consensus
-            .with_state(|state| state.access.trusted_authorities());
-        Ok(Response::new(v1::EncryptResponse {
-            token,
-            trusted,
-            plain: machines_without_certificate,
-        }))
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.advance_encryption(request).await?))
     }
 }

@@ -6,6 +6,7 @@
 use kctl_admission::Decision;
 use kctl_core::state::Command;
 use kctl_core::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
+use kctl_core::state::operation::Operation;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -16,11 +17,14 @@ use super::plugin::{planned_response, started_response};
 use super::{Api, request};
 
 /// The result of one part, from which its response is built.
-struct AdmittedPart {
-    /// `None` if the cluster already is as requested.
-    operation: Option<OperationId>,
-    /// What the user has to do after the operation; may be empty.
-    note: String,
+enum AdmittedPart {
+    /// The cluster already is as requested.
+    NothingToDo,
+    Operation {
+        id: OperationId,
+        /// What the user has to do after the operation; may be empty.
+        note: String,
+    },
 }
 
 /// The request id of one part of a batch. A retry of the batch gives its parts the same ids.
@@ -50,10 +54,10 @@ fn decide_parts<R>(
 ) -> Result<Vec<Decision>, Fault> {
     let mut decisions = Vec::new();
     let mut rejections = Vec::new();
-    let mut seen = Vec::new();
+    let mut earlier_names = Vec::new();
     for part in parts {
         let name = request::parse_plugin(plugin(part))?;
-        if seen.contains(&name) {
+        if earlier_names.contains(&name) {
             return Err(
                 Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
                     .hint("name it once"),
@@ -63,7 +67,7 @@ fn decide_parts<R>(
             Ok(decision) => decisions.push(decision),
             Err(fault) => rejections.push((name.clone(), fault)),
         }
-        seen.push(name);
+        earlier_names.push(name);
     }
     combine_rejections(&rejections)?;
     Ok(decisions)
@@ -93,6 +97,7 @@ impl Api {
                 |part| kctl_admission::install(sources, part),
             )
         })?;
+        // Let one node rehearse all parts of a dry run, if any node can.
         self.publisher
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         // A dry run that rehearses sends test requests on a node, so it needs real operations.
@@ -140,66 +145,78 @@ impl Api {
         decisions: Vec<Decision>,
         dry_run: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
-        let mut parts = Vec::new();
-        let mut operations = Vec::new();
-        let mut is_retry = false;
-        for decision in decisions {
-            parts.push(match decision {
-                Decision::Satisfied => AdmittedPart {
-                    operation: None,
-                    note: String::new(),
-                },
-                // An earlier request with the same id has started this operation.
-                Decision::Known(id) => {
-                    is_retry = true;
-                    AdmittedPart {
-                        operation: Some(id),
-                        note: String::new(),
-                    }
-                }
-                Decision::Start(mut operation) => {
-                    operation.batch = Some(batch.clone());
-                    let part = AdmittedPart {
-                        operation: Some(operation.id.clone()),
-                        note: self.follow_up_note(&operation).await,
-                    };
-                    operations.push(*operation);
-                    part
-                }
-            });
+        let is_retry = decisions.iter().any(|decision| matches!(decision, Decision::Known(_)));
+        let (parts, new_operations) = self.admit_parts(&batch, decisions).await;
+        if !new_operations.is_empty() {
+            // A true retry has no new operations, because all parts of a batch start together.
+            if is_retry {
+                return Err(batch_id_reused(&batch));
+            }
+            self.propose_batch(new_operations.clone(), dry_run).await?;
         }
 
-        // A true retry has no new parts, because all parts of a batch start together.
-        if is_retry && !operations.is_empty() {
-            return Err(batch_id_reused(&batch));
-        }
-
-        let planned = operations.clone();
-        // A dry run uploads no release, and the state machine would reject an unknown one.
-        let can_apply = !dry_run || planned.iter().all(|plan| self.is_uploaded(plan));
-        if can_apply && !planned.is_empty() {
-            self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
-                .await?;
-        }
-
+        let dry_run_plans = if dry_run { new_operations } else { Vec::new() };
         let mut responses = Vec::new();
-        for AdmittedPart { operation, note } in parts {
-            let Some(id) = operation else {
-                // A response without an operation tells the client that there is nothing to do.
-                responses.push(v1::OperationAccepted::default());
-                continue;
-            };
-            let response = self.publisher.view(|sources| {
-                if dry_run && let Some(plan) = planned.iter().find(|plan| plan.id == id) {
-                    return Ok(planned_response(sources, plan, note));
-                }
-                started_response(sources, &id, note)
-            })?;
-            responses.push(response);
+        for part in parts {
+            responses.push(self.build_part_response(part, &dry_run_plans)?);
         }
         Ok(v1::BatchAccepted {
             batch,
             operations: responses,
+        })
+    }
+
+    /// Returns one part for each decision, and the operations that have yet to start.
+    async fn admit_parts(
+        &self,
+        batch: &str,
+        decisions: Vec<Decision>,
+    ) -> (Vec<AdmittedPart>, Vec<Operation>) {
+        let mut parts = Vec::new();
+        let mut new_operations = Vec::new();
+        for decision in decisions {
+            match decision {
+                Decision::Satisfied => parts.push(AdmittedPart::NothingToDo),
+                // An earlier request with the same id has started this operation.
+                Decision::Known(id) => {
+                    let note = String::new();
+                    parts.push(AdmittedPart::Operation { id, note });
+                }
+                Decision::Start(mut operation) => {
+                    operation.batch = Some(batch.to_owned());
+                    let id = operation.id.clone();
+                    let note = self.follow_up_note(&operation).await;
+                    parts.push(AdmittedPart::Operation { id, note });
+                    new_operations.push(*operation);
+                }
+            }
+        }
+        (parts, new_operations)
+    }
+
+    async fn propose_batch(&self, operations: Vec<Operation>, dry_run: bool) -> Result<(), Fault> {
+        // A dry run uploads no release. Skip the state machine, which would reject an unknown one.
+        if dry_run && !operations.iter().all(|plan| self.is_uploaded(plan)) {
+            return Ok(());
+        }
+        self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
+            .await
+    }
+
+    /// Describes the part's operation, which is either among `dry_run_plans` or in the state.
+    fn build_part_response(
+        &self,
+        part: AdmittedPart,
+        dry_run_plans: &[Operation],
+    ) -> Result<v1::OperationAccepted, Fault> {
+        let AdmittedPart::Operation { id, note } = part else {
+            // A response without an operation tells the client that there is nothing to do.
+            return Ok(v1::OperationAccepted::default());
+        };
+        let plan = dry_run_plans.iter().find(|plan| plan.id == id);
+        self.publisher.view(|sources| match plan {
+            Some(plan) => Ok(planned_response(sources, plan, note)),
+            None => started_response(sources, &id, note),
         })
     }
 }

@@ -12,6 +12,7 @@ use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::attention::join_names;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
@@ -41,16 +42,24 @@ impl Api {
         self.levels.require(Level::THREE).await?;
         let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
-        // The operator provides the authority. Check that it can certify every member. With
-        // `force` it need not share a root with the current one, so every member must also be up:
-        // a member that misses such a change is locked out for good.
+        self.ensure_members_can_follow(&next, request.force).await?;
+        // Only with `force` may the new authority have another root than the current one.
+        if !request.force {
+            current.check_successor(&next)?;
+        }
+        Ok(next)
+    }
+
+    /// Checks that `next` can certify every member. With `force`, every member must also be up,
+    /// because a member that misses a change of the root is locked out for good.
+    async fn ensure_members_can_follow(&self, next: &Authority, force: bool) -> Result<(), Fault> {
         let members = self.consensus.members();
         // The question about stored artifacts only serves to see which members answer.
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
             // Only a test: the certificate is thrown away.
-            CertificateNames::from_address(&member.address)?.certify(*id, &next)?;
-            if request.force && !answering_members.contains_key(id) {
+            CertificateNames::from_address(&member.address)?.certify(*id, next)?;
+            if force && !answering_members.contains_key(id) {
                 return Err(Fault::new(
                     Code::AUTHORITY_IN_USE,
                     format!("member {id} does not answer"),
@@ -58,11 +67,7 @@ impl Api {
                 .hint("start it, or remove it"));
             }
         }
-
-        if !request.force {
-            current.check_successor(&next)?;
-        }
-        Ok(next)
+        Ok(())
     }
 
     /// Rejects encryption while agents run a build without TLS, because it cannot be turned off
@@ -94,46 +99,49 @@ impl Api {
         &self,
         force: bool,
     ) -> Result<Vec<String>, Fault> {
-        let Some(trusted) = self
+        let Some(newest_pem) = self
             .consensus
             .with_state(|state| state.access.issuer().map(str::to_owned))
         else {
             // The cluster has no authority, so no machine can be behind.
             return Ok(Vec::new());
         };
-        let newest = fingerprint(&trusted)?;
+        let newest = fingerprint(&newest_pem)?;
 
-        // Trusting only the newest authority, this dialer fails at every member that is behind.
-        let dialer = &self.publisher.dialer.clone().with_keys(Keys::new(Material {
-            trusted,
+        let members = self.find_members_not_certified_by(newest_pem).await?;
+        let nodes = self.find_nodes_not_certified_by(newest, force);
+        Ok(members.iter().chain(&nodes).map(ToString::to_string).collect())
+    }
+
+    /// Dials each member while trusting only this authority, and returns those where that fails.
+    async fn find_members_not_certified_by(
+        &self,
+        authority_pem: String,
+    ) -> Result<Vec<Subject>, Fault> {
+        let keys = Keys::new(Material {
+            trusted: authority_pem,
             ..Material::default()
-        })?);
-        let members = self
-            .consensus
-            .members()
-            .into_iter()
-            .map(|(id, member)| async move {
-                let connection = dialer
-                    .connect(&member.address.encrypted().grpc, PEER_TIMEOUTS)
-                    .await;
-                connection.is_err().then_some(Subject::Member(id))
-            });
-        let members = join_all(members).await.into_iter().flatten();
+        })?;
+        let dialer = &self.publisher.dialer.clone().with_keys(keys);
+        let members = self.consensus.members();
+        let probes = members.into_iter().map(|(id, member)| async move {
+            let url = member.address.encrypted().grpc;
+            let connection = dialer.connect(&url, PEER_TIMEOUTS).await;
+            connection.is_err().then_some(Subject::Member(id))
+        });
+        Ok(join_all(probes).await.into_iter().flatten().collect())
+    }
 
-        let inventory = &self.inventory;
-        let authority_by_node = inventory.authorities_by_node();
+    fn find_nodes_not_certified_by(&self, authority: Digest, only_connected: bool) -> Vec<Subject> {
+        let authority_by_node = self.inventory.authorities_by_node();
         let mut nodes: Vec<NodeId> = self
             .consensus
             .with_state(|state| state.nodes.keys().cloned().collect());
-        nodes.retain(|node| {
-            let is_behind = authority_by_node.get(node) != Some(&newest);
-            let may_be_locked_out = force && !inventory.is_connected(node);
-            is_behind && !may_be_locked_out
-        });
-        Ok(members
-            .chain(nodes.into_iter().map(Subject::Node))
-            .map(|subject| subject.to_string())
-            .collect())
+        nodes.retain(|node| authority_by_node.get(node) != Some(&authority));
+        if only_connected {
+            nodes.retain(|node| self.inventory.is_connected(node));
+        }
+        nodes.into_iter().map(Subject::Node).collect()
     }
 
     /// Waits until retiring the former authorities locks no machine out.

@@ -10,8 +10,12 @@
 //! 2. The agent downloads the question with `FetchConfigs`.
 //! 3. The agent uploads the answer with `AnswerConfigs`, which wakes the waiting handler.
 //!
+//! [`agent_calls`] serves the last two steps.
+//!
 //! For callers with the role viewer, the comparison is *blind*: it ignores secret values, because
 //! even a verdict or a hash would confirm a guess.
+
+mod agent_calls;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,27 +23,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use kctl_core::state::ClusterState;
 use kctl_inventory::AgentRequest;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
-use kctl_net::network::MAX_MESSAGE;
-use kctl_shared::codec::chunks;
+use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::is_declarative_file_error;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::config_answer_message::Part;
-use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
-use tonic::{Response, Status, Streaming};
 
 use super::Api;
-use super::entities::{Chunks, bad_message, stream_chunks};
-use crate::access::{caller, ensure_group_allowed, ensure_own_node};
+use crate::access::ensure_group_allowed;
 
 /// The leader waits so much longer than the agent's own time limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);
@@ -110,22 +106,6 @@ pub(super) fn sealing_context(group: &GroupName) -> String {
     format!("{group}/configurations")
 }
 
-/// The node's group and the digest of its newest set, if `grant` lets the node apply that set.
-/// A grant is the position of the log entry that allowed a node to act.
-fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupName, Digest)> {
-    let node = NodeId::parse(node).ok()?;
-    let group = &state.nodes.get(&node)?.group;
-    let configs = &state.groups.get(group)?.configs;
-    let (applier, current_grant) = configs.applier.as_ref()?;
-    // One node, the applier, writes to a database. With declarative files, every node applies the
-    // set to its own file.
-    let may_apply = *applier == node || configs.in_files;
-    if !may_apply || *current_grant != grant {
-        return None;
-    }
-    Some((group.clone(), configs.newest()?.set))
-}
-
 /// The feature level that an agent needs for the question, and for which part of it. An older agent
 /// would ignore that part.
 fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
@@ -137,6 +117,10 @@ fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
     } else {
         None
     }
+}
+
+fn is_valid_change(answer: &Answer) -> bool {
+    answer.comparison.problems.is_empty() && !answer.comparison.changes.is_empty()
 }
 
 impl Api {
@@ -187,18 +171,15 @@ impl Api {
         let mut last_error =
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
 
-        for (position, node) in candidates.iter().enumerate().take(MAX_NODES_ASKED) {
-            match self
-                .ask_node(node.clone(), bytes.clone(), question.time_limit())
-                .await
-            {
+        let mut unasked_nodes = candidates.into_iter();
+        for _ in 0..MAX_NODES_ASKED {
+            let Some(node) = unasked_nodes.next() else {
+                break;
+            };
+            match self.ask_node(node, bytes.clone(), question.time_limit()).await {
                 Ok(mut answer) => {
-                    let comparison = &answer.comparison;
-                    let is_valid_change =
-                        comparison.problems.is_empty() && !comparison.changes.is_empty();
-                    // The nodes before this one have already failed to answer.
-                    let other_nodes = candidates[position + 1..].to_vec();
-                    if question.in_files && is_valid_change && !other_nodes.is_empty() {
+                    if question.in_files && is_valid_change(&answer) {
+                        let other_nodes = unasked_nodes.collect();
                         self.add_conflicts_of_other_files(other_nodes, question, &mut answer)
                             .await?;
                     }
@@ -222,6 +203,9 @@ impl Api {
         question: &Question,
         answer: &mut Answer,
     ) -> Result<(), Fault> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
         let time_limit = question.time_limit();
         let question = Question {
             // The first node has checked the entries against the schemas.
@@ -276,91 +260,6 @@ impl Api {
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };
         answer.map_err(|fault| Fault::new(fault.code, format!("{node}: {}", fault.message)))
-    }
-
-    /// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.
-    pub(super) async fn stream_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
-        self.confirm_leadership().await?;
-        ensure_own_node(&caller()?, &work.node)?;
-        let bytes = match &work.grant {
-            None => self.comparisons.question(work.question, &work.node),
-            Some(grant) => {
-                let grant = Grant {
-                    index: grant.index,
-                    offset: grant.offset,
-                };
-                self.load_granted_set(&work, grant).await?
-            }
-        };
-
-        let Some(bytes) = bytes else {
-            let message = format!(
-                "node {} is no longer asked to compare or apply plugin configurations",
-                work.node
-            );
-            return Err(Fault::new(Code::STALE_GRANT, message));
-        };
-
-        Ok(stream_chunks(chunks(&bytes)))
-    }
-
-    /// Loads the set that the node may apply under `grant`; `None` if the grant is out of date.
-    async fn load_granted_set(
-        &self,
-        work: &pb::ConfigWork,
-        grant: Grant,
-    ) -> Result<Option<Bytes>, Fault> {
-        let granted = self
-            .consensus
-            .with_state(|state| granted_set(state, &work.node, grant));
-        let Some((group, digest)) = granted else {
-            return Ok(None);
-        };
-        if work.confirm {
-            // The agent only asks whether its grant is still current, so it needs no content.
-            return Ok(Some(Bytes::new()));
-        }
-        let set = self
-            .vault
-            .load_and_unseal(&sealing_context(&group), &digest)
-            .await?;
-        Ok(Some(set.into()))
-    }
-
-    /// Serves `AnswerConfigs`, and passes the answer to the handler that waits for it.
-    pub(super) async fn receive_config_answer(
-        &self,
-        mut stream: Streaming<pb::ConfigAnswerMessage>,
-    ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        let header = match stream.message().await?.and_then(|m| m.part) {
-            Some(Part::Header(header)) => header,
-            _ => {
-                return Err(bad_message(
-                    "the message stream does not start with a header",
-                ));
-            }
-        };
-        ensure_own_node(&caller()?, &header.node)?;
-
-        let mut bytes = Vec::new();
-        while let Some(message) = stream.message().await? {
-            let Some(Part::Chunk(chunk)) = message.part else {
-                return Err(bad_message("the message stream has a second header"));
-            };
-            if bytes.len() + chunk.len() > MAX_MESSAGE {
-                return Err(bad_message("the answer is too large"));
-            }
-            bytes.extend_from_slice(&chunk);
-        }
-
-        let answer = match header.failure {
-            Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
-            None => Ok(Answer::from_json(&bytes).map_err(|e| bad_message(&e.to_string()))?),
-        };
-        if let Some(sender) = self.comparisons.take(header.question, &header.node) {
-            let _gone = sender.send(answer);
-        }
-        Ok(Response::new(pb::ConfigAnswered {}))
     }
 
     /// Reads and unseals the set of a revision. `None` gives the empty set.

@@ -44,7 +44,7 @@ impl ConfigService for Api {
         let group = parse_allowed_group(&request.group)?;
         let no_listing = None;
         let compared = self.compare_with_kong(group, change, no_listing).await?;
-        // The view warns of what the default traffic check of an apply would miss.
+        // By default, an apply watches the traffic for harm. Warn now if it could not see any.
         let view = self.comparison_view(&compared, TrafficCheck::Enforce);
         Ok(Response::new(view))
     }
@@ -166,28 +166,24 @@ fn history_view(
         newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
 
-    // Drift is a change that was made in Kong without kctl. Until the newest revision is applied,
-    // differences from Kong are expected and do not count.
+    let mut history = v1::ConfigHistoryResponse {
+        revisions,
+        dropped: views::dropped_values(sources, group),
+        ..v1::ConfigHistoryResponse::default()
+    };
+
+    // Drift is a change that was made in Kong without kctl. The applier, the node that writes the
+    // configurations, reports it. Until the newest revision is applied, differences are expected.
     let is_applied = configs
         .newest()
         .is_some_and(|revision| revision.applied.is_some());
-    let comparison = if is_applied {
-        applier_report(state, fleet, configs)
-    } else {
-        None
-    };
-    Ok(v1::ConfigHistoryResponse {
-        revisions,
-        dropped: views::dropped_values(sources, group),
+    if is_applied && let Some(report) = applier_report(state, fleet, configs) {
         // `drift` lists the first few differences, and `drifted` counts all.
-        drift: comparison
-            .map(|report| report.first.clone())
-            .unwrap_or_default(),
+        history.drift.clone_from(&report.first);
         // Configurations that Kong rejected differ too, but they are not drift.
-        drifted: comparison.map_or(0, |report| {
-            report.differing.saturating_sub(report.refused.len() as u32)
-        }),
-    })
+        history.drifted = report.differing.saturating_sub(report.refused.len() as u32);
+    }
+    Ok(history)
 }
 
 fn non_empty(text: String) -> Option<String> {

@@ -86,27 +86,31 @@ fn ensure_may_boot(
         .get(node)
         .is_some_and(|gone| gone.nonce == agent.start.nonce);
     match &caller.privilege {
+        // The cluster needs no credentials.
         Privilege::All => Ok(()),
         Privilege::Machine(certificate) if caller.node() == Some(node) && !was_decommissioned => {
             check_agent(state, &certificate.holder, &agent.group, &agent.start.nonce)
         }
-        _ if token.is_empty() => Err(Fault::new(
-            Code::JOIN_TOKEN_REQUIRED,
-            format!("node {node} needs a token to get its plugins"),
-        )
-        .hint(
-            SuggestedCommand::new("node token")
-                .arg("create")
-                .explicit_group(&agent.group),
-        )),
-        _ => {
-            let token: Token = token.parse()?;
-            state
-                .access
-                .find(&token.id(), &token.hash(), Timestamp::now())?
-                .ensure_admits_to(&agent.group)
-        }
+        _ => check_join_token(state, node, &agent.group, token),
     }
+}
+
+fn check_join_token(
+    state: &ClusterState,
+    node: &NodeId,
+    group: &GroupName,
+    token: &str,
+) -> Result<(), Fault> {
+    if token.is_empty() {
+        let message = format!("node {node} needs a token to get its plugins");
+        let create_token = SuggestedCommand::new("node token").arg("create").explicit_group(group);
+        return Err(Fault::new(Code::JOIN_TOKEN_REQUIRED, message).hint(create_token));
+    }
+    let token: Token = token.parse()?;
+    state
+        .access
+        .find(&token.id(), &token.hash(), Timestamp::now())?
+        .ensure_admits_to(group)
 }
 
 impl Api {
@@ -200,11 +204,27 @@ impl Api {
         Ok(pb::FailedStartResponse {})
     }
 
-    /// Whether this member follows a leader and has applied the log that it started with.
+    /// Whether this member knows a leader, has applied the log that it started with, and no longer
+    /// has the empty state of a new member.
     fn is_current(&self) -> bool {
         let consensus = &self.consensus;
         let has_leader = consensus.watch_leadership().borrow().leader.is_some();
         has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
+    }
+
+    /// Waits until a new join token has reached this member. That may need a leader, so a caller
+    /// that needs no token skips the wait.
+    async fn wait_for_join_token(&self, node: &NodeId, token: &str) -> Result<(), Fault> {
+        let caller = caller()?;
+        let has_own_certificate = caller.node() == Some(node);
+        if has_own_certificate || caller.privilege == Privilege::All {
+            return Ok(());
+        }
+        let Ok(token) = token.parse::<Token>() else {
+            // `ensure_may_boot` reports a missing or malformed token.
+            return Ok(());
+        };
+        wait_for_token(&self.consensus, &token).await
     }
 
     /// Checks the caller's certificate or join token, and computes the spec of its node.
@@ -221,13 +241,7 @@ impl Api {
         };
         let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
 
-        // Waiting for a new token to reach this member may need a leader. A node that shows its
-        // certificate skips the wait, so it can boot without one.
-        let caller = caller()?;
-        let needs_token = caller.privilege != Privilege::All && caller.node() != Some(&node);
-        if needs_token && let Ok(token) = request.token.parse() {
-            wait_for_token(&self.consensus, &token).await?;
-        }
+        self.wait_for_join_token(&node, &request.token).await?;
 
         let is_current = self.is_current();
         self.consensus.with_state(|state| {

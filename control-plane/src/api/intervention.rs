@@ -25,15 +25,17 @@ const MAX_ATTEMPTS: usize = 5;
 pub(super) enum InterventionRequest {
     Pause,
     Resume,
+    /// Stops waiting at the current wave of nodes.
     Promote,
     Retry {
         failed_only: bool,
     },
+    /// Lets the operation go on without this node.
     Excuse {
         node: String,
     },
     Abort,
-    /// An abort that also accepts a rollback under way.
+    /// Like `Abort`, but also allowed while the operation is already rolling back.
     Undo,
 }
 
@@ -100,15 +102,24 @@ impl Api {
                 .map(|operation| operation.id.to_string())
                 .collect()
         });
-        if batch.is_empty() {
-            return Ok(Response::new(
-                self.intervene_in_one(request, &intervention).await?,
-            ));
-        }
+        let view = if batch.is_empty() {
+            self.intervene_in_one(request, &intervention).await?
+        } else {
+            self.intervene_in_batch(batch, request, &intervention).await?
+        };
+        Ok(Response::new(view))
+    }
 
+    /// Tries each operation. Returns the first success, or the first error if all failed.
+    async fn intervene_in_batch(
+        &self,
+        operation_ids: Vec<String>,
+        request: v1::StepInRequest,
+        intervention: &InterventionRequest,
+    ) -> Result<v1::OperationView, Fault> {
         let batch_request_id = request::parse_request_id(&request.request_id)?;
         let mut results = Vec::new();
-        for id in batch {
+        for id in operation_ids {
             // An operation's id is unique even without its group.
             let no_group = "";
             let request_id = derive_request_id(&batch_request_id, no_group, &id);
@@ -117,20 +128,19 @@ impl Api {
                 id,
                 ..request.clone()
             };
-            match self.intervene_in_one(part, &intervention).await {
+            match self.intervene_in_one(part, intervention).await {
                 // A retry at the next leader continues with the remaining operations.
                 Err(fault)
                     if matches!(fault.code.class(), Class::Unavailable | Class::Temporary) =>
                 {
-                    return Err(fault.into());
+                    return Err(fault);
                 }
                 result => results.push(result),
             }
         }
 
-        // Respond with the first success, or with the first error if all failed.
-        let first = results.iter().position(Result::is_ok).unwrap_or_default();
-        Ok(Response::new(results.swap_remove(first)?))
+        let first_success = results.iter().position(Result::is_ok);
+        results.swap_remove(first_success.unwrap_or(0))
     }
 
     async fn intervene_in_one(

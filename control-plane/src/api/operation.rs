@@ -165,11 +165,12 @@ impl OperationService for Api {
                     Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
                 }
 
-                // Wait, then mark the watches, then read: a burst of changes yields one view, and
-                // no later change is lost.
-                // The end of the operation cuts the wait short, because no change follows it.
+                // Pause, so that a burst of changes yields one view. The end of the operation cuts
+                // the pause short, because no change follows it.
                 let ended = api.wait_until_ended(&last.id);
                 let _still_runs = tokio::time::timeout(DEBOUNCE, ended).await;
+
+                // Mark before reading, so that a change in between wakes the next round.
                 applied.mark_unchanged();
                 inventory.mark_unchanged();
                 report.mark_unchanged();

@@ -39,8 +39,8 @@ impl Api {
         }
     }
 
-    /// Whether a dry run can try the operation on the state machine, which rejects it without its
-    /// release and signature. The client uploads neither in a dry run.
+    /// Whether the cluster has the operation's release, with a signature if the group needs one.
+    /// If not, a dry run must skip the state machine, which would reject the operation for that.
     pub(super) fn is_uploaded(&self, operation: &Operation) -> bool {
         let Operation {
             group,
@@ -49,14 +49,11 @@ impl Api {
             ..
         } = operation;
         let no_new_signature = "";
-        // A *provisional* release is one that only dry runs have uploaded or used.
-        self.publisher.view(|sources| {
-            sources
-                .state
-                .releases
-                .get(release)
-                .is_some_and(|stored| !stored.provisional)
-                && ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
+        self.publisher.view(|sources| match sources.state.releases.get(release) {
+            None => false,
+            // A release that only dry runs have uploaded or used does not count.
+            Some(record) if record.provisional => false,
+            Some(_) => ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok(),
         })
     }
 
@@ -114,6 +111,21 @@ impl Api {
         })
     }
 
+    /// Warns of nodes whose Kong would skip a plugin in Go while its plugin server is down.
+    ///
+    /// A response usually derives this from the stored release. A dry run may not have uploaded
+    /// one, so this reads the request instead.
+    fn warn_of_go_plugin(&self, request: &v1::InstallRequest, decision: &Decision) -> Option<String> {
+        // Only a plugin in Go is built for CPU architectures.
+        let is_in_go = !request.architectures.is_empty();
+        match decision {
+            Decision::Start(plan) if is_in_go => self
+                .publisher
+                .view(|sources| sources.warn_of_skipped_plugin(plan, Runtime::Go)),
+            _ => None,
+        }
+    }
+
     /// What the user has to do after the operation has succeeded.
     pub(super) async fn follow_up_note(&self, operation: &Operation) -> String {
         if operation.policy.rehearsal_only {
@@ -134,17 +146,10 @@ impl PluginService for Api {
             .publisher
             .view(|sources| kctl_admission::install(sources, &request))?;
 
-        // The response takes its warnings from the stored release, which a dry run may lack. So
-        // compute the warning for a plugin in Go here. Only such a plugin has architectures.
-        let is_in_go = !request.architectures.is_empty();
-        let warning = match &decision {
-            Decision::Start(plan) if is_in_go => self
-                .publisher
-                .view(|sources| sources.warn_of_skipped_plugin(plan, Runtime::Go)),
-            _ => None,
-        };
+        let warning = self.warn_of_go_plugin(&request, &decision);
 
-        // A dry run with a rehearsal starts an operation, which installs nothing.
+        // A rehearsal sends test requests through the release on a node. That needs a real
+        // operation even in a dry run, though it installs nothing.
         let only_plans = request.dry_run && !request.rehearse;
         let mut accepted = self.execute_decision(decision, only_plans).await?;
         if let Some(warning) = warning

@@ -78,19 +78,18 @@ enum NodesToAsk {
 
 fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp) -> NodesToAsk {
     let Operation { group, plugin, .. } = operation;
-    let mut nodes: Vec<_> = sources
+    let is_using_plugin = |node: &NodeId| {
+        let status = sources.fleet.status(node);
+        status.is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
+    };
+    let (nodes_using_plugin, other_nodes): (Vec<&NodeId>, Vec<&NodeId>) = sources
         .state
         .nodes_of(group)
         .map(|(node, _)| node)
         .filter(|node| sources.fleet.can_use_admin_api(node, now))
-        .collect();
-    // Configurations can differ, so the nodes that are known to use the plugin come first.
-    nodes.sort_by_key(|node| {
-        !sources
-            .fleet
-            .status(node)
-            .is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
-    });
+        .partition(|node| is_using_plugin(node));
+    // Only the first nodes are asked, so begin with those that are known to have references.
+    let nodes = [nodes_using_plugin, other_nodes].concat();
 
     let is_dbless = sources
         .state

@@ -23,6 +23,7 @@ const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Api {
     pub(super) async fn decide_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
+        // The idempotency key, by which the state machine recognizes a retry.
         let key = RequestKey {
             id: request::parse_request_id(&request.request_id)?,
             body: request::body_hash(request),
@@ -32,13 +33,13 @@ impl Api {
             .view(|sources| kctl_admission::obstacle_to_undo(sources, request))?;
         match obstacle {
             None => {}
-            // The operation causes the harm, so its abort is the whole undo. The abort has the
-            // undo's key, so that a retry of the undo does not go back one more revision.
+            // The operation causes the harm, so its abort is the whole undo. The abort is recorded
+            // under the undo's key, so a retry is recognized and does not undo a second change.
             Some(Obstacle::Harmful(operation)) => {
                 self.abort_for_undo(&operation, key).await?;
                 return Ok(Decision::Known(operation));
             }
-            // The undo follows the abort and needs its key itself, so the abort gets a derived one.
+            // The abort and the undo are two commands here, so the abort needs a key of its own.
             Some(Obstacle::InTheWay(operation)) => {
                 let id = derive_request_id(&key.id, &request.group, operation.as_str());
                 self.abort_for_undo(&operation, RequestKey { id, ..key })
@@ -50,6 +51,7 @@ impl Api {
                 self.end_dry_run(&operation, RequestKey { id, ..key })
                     .await?;
             }
+            // The operation is past its last step.
             Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
         }
 

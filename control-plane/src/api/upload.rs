@@ -16,9 +16,10 @@ use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{MAX_VERSION, Package, is_version};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::artifact_service_server::ArtifactService;
 use kctl_shared::proto::v1::upload_message::Part;
@@ -151,35 +152,7 @@ fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
 pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<Release, Fault> {
     let plugin = request::parse_plugin(&header.plugin)?;
     let digest = request::parse_digest(&header.digest)?;
-    if !is_version(&header.version) {
-        return Err(Fault::new(
-            Code::VERSION_INVALID,
-            format!("{:?} is not a version", header.version),
-        )
-        .hint(format!(
-            "1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`"
-        )));
-    }
-
-    if package.digest() != digest || package.plugin != plugin {
-        return Err(Fault::new(
-            Code::DIGEST_MISMATCH,
-            format!(
-                "the header does not match the uploaded bytes, which have the digest {} and the \
-                 plugin {}",
-                package.digest(),
-                package.plugin
-            ),
-        )
-        .hint("send it again"));
-    }
-    if !header.signature.is_empty() {
-        signature::check_format(&header.signature)?;
-    }
-    if header.libraries.len() > MAX_LIBRARIES {
-        let message = format!("the header names more than {MAX_LIBRARIES} libraries");
-        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without their origins"));
-    }
+    check_header(package, header, &plugin, digest)?;
 
     let signature = (!header.signature.is_empty()).then(|| header.signature.clone());
     let files: Vec<FileEntry> = package
@@ -218,6 +191,46 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
     })
 }
 
+/// `plugin` and `digest` are the parsed fields of `header`.
+fn check_header(
+    package: &Package,
+    header: &v1::UploadHeader,
+    plugin: &PluginName,
+    digest: Digest,
+) -> Result<(), Fault> {
+    if !is_version(&header.version) {
+        return Err(Fault::new(
+            Code::VERSION_INVALID,
+            format!("{:?} is not a version", header.version),
+        )
+        .hint(format!(
+            "1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`"
+        )));
+    }
+
+    if package.digest() != digest || package.plugin != *plugin {
+        return Err(Fault::new(
+            Code::DIGEST_MISMATCH,
+            format!(
+                "the header does not match the uploaded bytes, which have the digest {} and the \
+                 plugin {}",
+                package.digest(),
+                package.plugin
+            ),
+        )
+        .hint("send it again"));
+    }
+    if !header.signature.is_empty() {
+        signature::check_format(&header.signature)?;
+    }
+    if header.libraries.len() > MAX_LIBRARIES {
+        let message = format!("the header names more than {MAX_LIBRARIES} libraries");
+        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without their origins"));
+    }
+
+    Ok(())
+}
+
 fn parse_origin(origin: v1::RockOrigin) -> Result<RockOrigin, Fault> {
     let v1::RockOrigin {
         rock,
@@ -247,6 +260,7 @@ impl ArtifactService for Api {
     ) -> Result<Response<v1::UploadResponse>, Status> {
         self.confirm_leadership().await?;
         let (blob, header) = self.receive_upload(request.into_inner()).await?;
+        // `outline` parses and checks the tar.
         let release = validate(&outline(blob.clone()).await?, &header)?;
         Ok(Response::new(self.register_release(release, blob).await?))
     }

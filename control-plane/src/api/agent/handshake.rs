@@ -49,6 +49,14 @@ pub(super) struct Identity {
     boot: u64,
 }
 
+/// An installation of the agent that may speak for its node.
+enum Installation {
+    /// The registered one, or that of a new permanent node.
+    Ordinary,
+    /// That of a new ephemeral node, with the command that records its arrival.
+    NewEphemeral(Box<Command>),
+}
+
 impl AgentStream {
     /// Runs the checks, registers the node and opens its session in the inventory.
     pub(super) async fn admit(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
@@ -64,7 +72,7 @@ impl AgentStream {
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         self.check_epoch(&node, &group, &hello)?;
-        let arrival_command = self.check_installation(&node, &group, &hello, &status)?;
+        let installation = self.check_installation(&node, &group, &hello, &status)?;
         self.api.inventory.check_clone(
             &node,
             hello.boot_counter,
@@ -79,12 +87,35 @@ impl AgentStream {
             nonce: hello.install_nonce,
             boot: hello.boot_counter,
         };
-        if let Some(command) = arrival_command {
-            self.api.propose_as_control_plane(command).await?;
+        if let Installation::NewEphemeral(arrival) = installation {
+            self.api.propose_as_control_plane(*arrival).await?;
         }
         self.register(&node, &identity, &status).await?;
 
-        // Share one copy of the name between the state, the session and its reports.
+        let level = match Level::from_wire(hello.feature_level) {
+            // Old agents report no feature level. A certificate proves level 2, which added TLS.
+            None if certificate.is_some() => Some(Level::TWO),
+            reported_level => reported_level,
+        };
+        let build = AgentBuild {
+            version: hello.agent_version.into(),
+            level,
+            is_supervised: hello.ephemeral.is_some_and(|settings| settings.supervised),
+        };
+        self.open_session(node, identity, hello.instance, build, status)
+    }
+
+    /// Adds the agent to the inventory, the leader's in-memory table of nodes. `instance`
+    /// identifies the agent's process.
+    fn open_session(
+        &self,
+        node: NodeId,
+        identity: Identity,
+        instance: u64,
+        build: AgentBuild,
+        status: NodeStatus,
+    ) -> Result<ConnectedAgent, Fault> {
+        // To save memory, use the state's copy of the name: its clones share one allocation.
         let node = self
             .api
             .consensus
@@ -92,24 +123,11 @@ impl AgentStream {
             .unwrap_or(node);
 
         let now = Timestamp::now();
-        // Old agents report no feature level. One that presents a certificate has at least level 2,
-        // which introduced TLS.
-        let level = Level::from_wire(hello.feature_level).or(certificate.map(|_| Level::TWO));
-        let is_supervised = hello.ephemeral.is_some_and(|settings| settings.supervised);
-        let build = AgentBuild {
-            version: hello.agent_version.into(),
-            level,
-            is_supervised,
-        };
-        let (handle, requests) =
-            self.api
-                .inventory
-                .open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.inventory.record_authority(
-            &handle.node,
-            certificate.map(|certificate| certificate.authority),
-        );
-        self.api.inventory.ingest(&handle, status, now);
+        let inventory = &self.api.inventory;
+        let (handle, requests) = inventory.open(node, identity.boot, instance, build, now)?;
+        let authority = self.caller.certificate().map(|certificate| certificate.authority);
+        inventory.record_authority(&handle.node, authority);
+        inventory.ingest(&handle, status, now);
         Ok(ConnectedAgent {
             identity,
             handle,
@@ -161,27 +179,26 @@ impl AgentStream {
 
     /// Rejects an agent that is not the registered one of its node, and records the rejection for
     /// `kctl node approve`.
-    ///
-    /// Returns `None` for the registered agent, and for a new permanent node. A new ephemeral node
-    /// passes too: for it, this returns the command that records its arrival.
     fn check_installation(
         &self,
         node: &NodeId,
         group: &GroupName,
         hello: &pb::Hello,
         status: &NodeStatus,
-    ) -> Result<Option<Command>, Fault> {
+    ) -> Result<Installation, Fault> {
         let reject_reason = self.api.reject_reason(node, hello);
-        match self.classify_arrival(node, group, hello, status, reject_reason)? {
-            // `reject_reason` decides below. `Rejected` only repeats that reason.
-            None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
-            Some(Arrival::New(command)) => return Ok(Some(*command)),
-            // A former agent of this name may still write to Kong's database. The new one retries.
-            Some(Arrival::Early(fault)) => return Err(fault),
-            // Another agent is connected under this name.
-            Some(Arrival::Clone(fault)) => {
-                self.api.inventory.record_clone(node, Timestamp::now());
-                return Err(fault);
+        if let Some(arrival) = self.classify_arrival(node, group, hello, status, reject_reason)? {
+            match arrival {
+                Arrival::New(command) => return Ok(Installation::NewEphemeral(command)),
+                // A former agent of this name may still write to Kong's database. This one retries.
+                Arrival::Early(fault) => return Err(fault),
+                // Another agent is connected under this name.
+                Arrival::Clone(fault) => {
+                    self.api.inventory.record_clone(node, Timestamp::now());
+                    return Err(fault);
+                }
+                // These follow the rule for permanent nodes below.
+                Arrival::Known | Arrival::Rejected(_) => {}
             }
         }
 
@@ -191,7 +208,7 @@ impl AgentStream {
                 .record_rejection(node, rejected_agent(reason, hello, group.clone()));
             return Err(approval_required(node, reason));
         }
-        Ok(None)
+        Ok(Installation::Ordinary)
     }
 
     /// Decides how to treat the agent of an ephemeral node; `None` for any other node.

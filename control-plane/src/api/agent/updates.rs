@@ -74,18 +74,14 @@ impl AgentStream {
         }
 
         let node = &agent.handle.node;
-        let spec = self.api.consensus.with_state(|state| {
-            let is_present = state.nodes.get(node)?.silent_since().is_none();
-            is_present.then(|| node_spec(state, node))
-        });
-        let Some(spec) = spec else {
-            // The node has left the cluster, or is recorded as silent.
+        let Some(spec) = self.spec_if_present(node) else {
             return self.end_session_of_absent_node(agent).await;
         };
 
-        // Derived after the spec and sent before it, so that no change arrives before its watch.
-        // Older agents end the session at a message that they do not know.
-        if level >= Some(Level::FIVE)
+        // The agent must watch a change's routes before it makes the change. So the watches are
+        // read after the spec, which makes them at least as new, and are sent before it.
+        let can_read_watches = level >= Some(Level::FIVE);
+        if can_read_watches
             && let Some(watches) = self.take_changed_watches(node, last_sent)
         {
             self.send(ToAgent::WatchRoutes((&watches).into())).await?;
@@ -100,6 +96,14 @@ impl AgentStream {
             last_sent.spec = Some(key);
         }
         Ok(())
+    }
+
+    /// Returns `None` if the node has left the cluster, or is ephemeral and presumed gone.
+    fn spec_if_present(&self, node: &NodeId) -> Option<NodeSpec> {
+        self.api.consensus.with_state(|state| {
+            let is_present = state.nodes.get(node)?.silent_since().is_none();
+            is_present.then(|| node_spec(state, node))
+        })
     }
 
     /// The routes that the node has to report, unless this session has sent them already.

@@ -102,41 +102,38 @@ impl Api {
             name_entries_in_problems(&mut comparison.problems, &update.request.entries);
         }
 
-        // If a user with the role viewer made the plan, its fingerprint leaves out secret values.
-        if let Some(approved) = &update.approved_fingerprint
-            && *approved != comparison.fingerprint
-            && *approved != compared.masked_fingerprint()
-        {
-            let message = "Kong or its configurations changed since the plan was made";
-            return Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
-                .hint("make a new plan: kctl config diff"));
+        if let Some(approved) = &update.approved_fingerprint {
+            ensure_plan_is_current(approved, &comparison, &compared)?;
         }
 
-        let set = &compared.answer.set;
-        let is_unchanged = set.has_entries_of(&compared.stored) && comparison.changes.is_empty();
-        if update.dry_run || is_unchanged || !comparison.problems.is_empty() {
+        if update.dry_run || !needs_revision(&compared) {
             return Ok(v1::ConfigsAccepted {
                 comparison: Some(comparison),
                 revision: NO_REVISION,
             });
         }
 
-        // A running operation on a plugin blocks changes of its configurations. An undo is exempt,
-        // because it may be needed to stop harm to clients.
-        if update.undo_to.is_none() {
-            let changed = comparison
-                .changes
-                .iter()
-                .map(|change| change.plugin.as_str());
-            self.publisher.view(|sources| {
-                kctl_admission::configs::ensure_not_busy(sources, &update.group, changed)
-            })?;
-        }
-
+        self.ensure_plugins_not_busy(&update, &comparison)?;
         let revision = self.commit_revision(update, &compared).await?;
         Ok(v1::ConfigsAccepted {
             comparison: Some(comparison),
             revision,
+        })
+    }
+
+    /// A running operation on a plugin blocks changes of its configurations.
+    fn ensure_plugins_not_busy(
+        &self,
+        update: &ConfigUpdate,
+        comparison: &v1::ConfigComparison,
+    ) -> Result<(), Fault> {
+        // An undo is exempt, because it may be needed to stop harm to clients.
+        if update.undo_to.is_some() {
+            return Ok(());
+        }
+        let plugins = comparison.changes.iter().map(|change| change.plugin.as_str());
+        self.publisher.view(|sources| {
+            kctl_admission::configs::ensure_not_busy(sources, &update.group, plugins)
         })
     }
 
@@ -199,9 +196,37 @@ impl Api {
     }
 }
 
+/// Checks that the comparison still has the result that the user approved.
+fn ensure_plan_is_current(
+    approved: &str,
+    comparison: &v1::ConfigComparison,
+    compared: &ComparedRequest,
+) -> Result<(), Fault> {
+    // If a user with the role viewer made the plan, its fingerprint leaves out secret values.
+    if approved == comparison.fingerprint || approved == compared.masked_fingerprint() {
+        return Ok(());
+    }
+    let message = "Kong or its configurations changed since the plan was made";
+    Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff"))
+}
+
+/// Whether the request is valid, and changes the stored set or Kong.
+fn needs_revision(compared: &ComparedRequest) -> bool {
+    let answer = &compared.answer;
+    if !answer.comparison.problems.is_empty() {
+        return false;
+    }
+    let changes_set = !answer.set.has_entries_of(&compared.stored);
+    let changes_kong = !answer.comparison.changes.is_empty();
+    changes_set || changes_kong
+}
+
 /// Builds the *watch* of a revision: the check for harm to clients after the change. Members can
 /// store a watch from feature level 4, and the routes that it covers from level 5.
 fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<RevisionWatch> {
+    if level < Level::FOUR {
+        return None;
+    }
     let mut watch = RevisionWatch {
         check,
         ..RevisionWatch::default()
@@ -214,7 +239,7 @@ fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<
             is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
         }));
     }
-    (level >= Level::FOUR).then_some(watch)
+    Some(watch)
 }
 
 /// Prefixes each problem with the configuration that it is about. An undo needs this, because the

@@ -82,14 +82,16 @@ impl ComparedRequest {
 }
 
 impl Api {
-    /// The view of a comparison, with what a `check` of its changes on traffic would not see.
+    /// The view of a comparison. After a change, `check` watches the group's traffic for harm. The
+    /// view warns if that check could not see the traffic.
     pub(super) fn comparison_view(
         &self,
         compared: &ComparedRequest,
         check: TrafficCheck,
     ) -> v1::ConfigComparison {
         let mut view = compared.view();
-        if check != TrafficCheck::Off && !view.changes.is_empty() && view.problems.is_empty() {
+        let would_change_kong = !view.changes.is_empty() && view.problems.is_empty();
+        if would_change_kong && check != TrafficCheck::Off {
             let warning = self
                 .publisher
                 .view(|sources| sources.warn_of_blind_group(&compared.group));
@@ -118,20 +120,14 @@ impl Api {
         list: Option<Listing>,
         assumptions: Assumptions,
     ) -> Result<ComparedRequest, Fault> {
-        // Kong must have loaded the requested plugins, except those whose schema is only assumed.
-        let plugins: BTreeSet<String> = request
-            .entries
-            .iter()
-            .map(|entry| entry.name.clone())
-            .filter(|plugin| !assumptions.schemas.contains_key(plugin))
-            .collect();
+        let plugins = list_plugins_that_must_be_loaded(&request, &assumptions);
         let (is_read_only, in_files) = self.publisher.view(|sources| {
             kctl_admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
             let is_read_only = kctl_admission::configs::ensure_writable(sources, &group).is_err();
             Ok::<_, Fault>((is_read_only, sources.state.has_configs_in_files(&group)))
         })?;
 
-        let (newest, secrets) = self
+        let (newest, secret_fields) = self
             .consensus
             .with_state(|state| {
                 let configs = &state.groups.get(&group)?.configs;
@@ -140,15 +136,15 @@ impl Api {
             .unwrap_or_default();
         let stored = self.load_current_set(&group, newest.as_ref()).await?;
 
-        // A blind comparison ignores secret values, so that a viewer cannot test guesses of them.
-        let could_guess = !request.entries.is_empty() || !assumptions.is_empty();
-        let blind = could_guess && !can_read_secrets();
+        let blind = must_ignore_secrets(&request, &assumptions);
         let question = Question {
             stored,
             request,
             list,
-            secrets,
+            secrets: secret_fields,
+            // In a read-only group, the differences are only shown and never applied.
             only_shown: is_read_only,
+            // Whether kctl writes declarative files instead of a database.
             in_files,
             blind,
             assumptions,
@@ -274,6 +270,26 @@ impl Api {
                 .hint("see the fields: kctl config get PLUGIN, or the plugin's schema.lua")),
         }
     }
+}
+
+/// Kong must have loaded the requested plugins, except those whose schema is only assumed.
+fn list_plugins_that_must_be_loaded(
+    request: &exchange::Request,
+    assumptions: &Assumptions,
+) -> BTreeSet<String> {
+    request
+        .entries
+        .iter()
+        .map(|entry| entry.name.clone())
+        .filter(|plugin| !assumptions.schemas.contains_key(plugin))
+        .collect()
+}
+
+/// A viewer could send a guess of a secret, and learn from "unchanged" that it is right. So if a
+/// viewer sends entries or assumptions, the comparison is *blind*: it ignores secret values.
+fn must_ignore_secrets(request: &exchange::Request, assumptions: &Assumptions) -> bool {
+    let could_guess = !request.entries.is_empty() || !assumptions.is_empty();
+    could_guess && !can_read_secrets()
 }
 
 /// Splits `set` into a set for the agent and the entries of `suspended_plugins`. An entry that the

@@ -76,20 +76,7 @@ impl Api {
             .filter_map(|entry| entry.id.clone())
             .collect();
 
-        // A configuration is outdated if its plugin was removed and installed anew after the set
-        // was stored. The removal has deleted it, so drop it from both sets.
-        self.consensus.with_state(|state| {
-            let Some(record) = state.groups.get(group) else {
-                return;
-            };
-            old_set.forget(|entry| is_outdated(record, &entry.name, target.stored_at));
-            let newest_at = record
-                .configs
-                .newest()
-                .map(|revision| revision.at)
-                .unwrap_or_default();
-            current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
-        });
+        self.drop_outdated_entries(group, target, &mut old_set, &mut current_set);
 
         // An adopted configuration existed in Kong before kctl took it over. If that happened after
         // the target revision, the undo restores its original values instead of deleting it.
@@ -98,7 +85,8 @@ impl Api {
                 .entries
                 .iter()
                 .any(|entry| entry.id.as_ref() == Some(&id));
-            if is_managed && !old_ids.contains(&id) {
+            let was_adopted_after_target = !old_ids.contains(&id);
+            if is_managed && was_adopted_after_target {
                 old_set.entries.push(before_adoption);
             }
         }
@@ -118,6 +106,29 @@ impl Api {
             parents: Some(parents.collect()),
             ..exchange::Request::default()
         })
+    }
+
+    /// Drops an entry if its plugin was removed and installed anew after its set was stored. The
+    /// removal has deleted that configuration, and an undo does not bring it back.
+    fn drop_outdated_entries(
+        &self,
+        group: &GroupName,
+        target: &UndoTarget,
+        old_set: &mut exchange::ConfigSet,
+        current_set: &mut exchange::ConfigSet,
+    ) {
+        self.consensus.with_state(|state| {
+            let Some(record) = state.groups.get(group) else {
+                return;
+            };
+            old_set.forget(|entry| is_outdated(record, &entry.name, target.stored_at));
+            let newest_at = record
+                .configs
+                .newest()
+                .map(|revision| revision.at)
+                .unwrap_or_default();
+            current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
+        });
     }
 }
 

@@ -4,16 +4,16 @@
 //! arguments then decide between the commands that match. kctl runs a guess only if it is the only
 //! one and changes nothing. Misspelt words are left to clap.
 //!
-//! A command's *path* is its noun and verb, such as `plugin list`. A *reading* is the line with a
-//! path in place of its leading words. It is *fitting* if that command takes the line's arguments,
-//! perhaps after a [`repair`].
+//! A command's *path* is its noun and verb, such as `plugin list`. A *candidate* is the line with a
+//! path in place of its leading words: `get plugins -o json` gives `plugin list -o json`. It is
+//! *fitting* if that command takes the line's arguments, perhaps after a [`repair`].
 
 use clap::Command;
 use clap::error::ErrorKind;
 
 use super::line::Line;
 use super::repair::{Fit, find_rejected, repair};
-use super::vocabulary::{PHRASES, READING_VERBS, find_alternative, measure_distance};
+use super::vocabulary::{PHRASES, READ_ONLY_VERBS, find_alternative, measure_distance};
 use super::{list_commands, path_of};
 
 const MAX_SUGGESTIONS: usize = 3;
@@ -28,14 +28,14 @@ pub enum Guess {
 }
 
 pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> {
-    let known = path_of(line.find_command(root));
+    let command_path = path_of(line.find_command(root));
     match error.kind() {
-        ErrorKind::InvalidSubcommand => guess_command(root, line, known.len() + 1),
-        ErrorKind::UnknownArgument => guess_arguments(root, line, &known, &find_rejected(error)?),
+        ErrorKind::InvalidSubcommand => guess_command(root, line, command_path.len() + 1),
+        ErrorKind::UnknownArgument => guess_arguments(root, line, &command_path, &find_rejected(error)?),
         // clap takes `--version 1.2` for its own flag, and finds too many values in
         // `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => {
-            guess_arguments(root, line, &known, "--version")
+            guess_arguments(root, line, &command_path, "--version")
         }
         _ => None,
     }
@@ -45,21 +45,14 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
 fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     let typed = line.words.get(..count)?.join(" ");
     let mistake = format!("kctl has no command `{}`", typed.escape_debug());
-    let options = line.rest.iter().filter(|arg| arg.starts_with('-'));
-    let mut clues = line.words.iter().take(2).chain(options);
-    // A word for something that kctl lacks, such as `repo`, gets advice. But not if two words
-    // together name a command, as `search repo` does.
-    if let Some(advice) = clues.find_map(|word| find_alternative(word))
-        && list_readings(root, line, 2).is_empty()
-    {
+    if let Some(advice) = advise_on_missing_feature(root, line) {
         return Some(Guess::Advise(format!("{mistake}\n  {advice}")));
     }
 
-    let readings = list_readings(root, line, count);
-    let fitting = select_fitting(root, &readings);
-    // `READING_VERBS` are those of read-only commands, for which a wrong guess does no harm.
+    let candidates = list_candidates(root, line, count);
+    let fitting = select_fitting(root, &candidates);
     if let [(Fit::Exact, only)] = fitting.as_slice()
-        && READING_VERBS.contains(&only.find_command(root).get_name())
+        && READ_ONLY_VERBS.contains(&only.find_command(root).get_name())
     {
         return Some(Guess::Run(only.clone()));
     }
@@ -67,9 +60,10 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
         return advise(root, &mistake, &fitting);
     }
 
-    // No reading takes the arguments, so suggest the help of the likeliest one.
-    let mut words = readings.first()?.words.clone();
-    // `list` may only be implied by the noun, whose help has all verbs.
+    // No candidate takes the arguments, so suggest the help of the likeliest one.
+    let mut words = candidates.first()?.words.clone();
+    // The user may have typed only a noun, which was read as `NOUN list`. Suggest the noun's help
+    // then, because it shows all verbs.
     words.pop_if(|verb| verb == "list");
     let help = Line {
         words,
@@ -78,26 +72,41 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     advise(root, &mistake, &[(Fit::Repaired, help)])
 }
 
-/// For a line whose command, `known`, does not take the argument `rejected`.
-fn guess_arguments(root: &Command, line: &Line, known: &[&str], rejected: &str) -> Option<Guess> {
+/// Says what to use instead, if the line asks for something that kctl lacks, such as `repo add`.
+fn advise_on_missing_feature(root: &Command, line: &Line) -> Option<&'static str> {
+    const NOUN_AND_VERB: usize = 2;
+    let options = line.rest.iter().filter(|arg| arg.starts_with('-'));
+    let mut clues = line.words.iter().take(NOUN_AND_VERB).chain(options);
+    let advice = clues.find_map(|word| find_alternative(word))?;
+
+    // Two words together may still mean a command: `search repo` means `plugin search`.
+    let means_command = !list_candidates(root, line, NOUN_AND_VERB).is_empty();
+    if means_command { None } else { Some(advice) }
+}
+
+/// For a line whose command, `command_path`, does not take the argument `rejected`.
+fn guess_arguments(root: &Command, line: &Line, command_path: &[&str], rejected: &str) -> Option<Guess> {
     let mistake = format!("unexpected argument `{}`", rejected.escape_debug());
     if let Some(advice) = find_alternative(rejected) {
         return Some(Guess::Advise(format!("{mistake}\n  {advice}")));
     }
-    let mut fitting = Vec::from_iter(repair(root, line.with_command(known.len(), known)));
-    if fitting.is_empty() {
-        fitting = select_fitting(root, &list_readings(root, line, known.len()));
-        // A wrong option does not show that another noun was meant.
-        if rejected.starts_with('-') {
-            fitting.retain(|(_, other)| other.words.first() == line.words.first());
-        }
+    let same_command = line.with_command(command_path.len(), command_path);
+    if let Some(repaired) = repair(root, same_command) {
+        return advise(root, &mistake, &[repaired]);
     }
 
+    // The arguments may be meant for another command.
+    let mut fitting = select_fitting(root, &list_candidates(root, line, command_path.len()));
+    // A wrong option does not show that another noun was meant.
+    if rejected.starts_with('-') {
+        fitting.retain(|(_, other)| other.words.first() == line.words.first());
+    }
     advise(root, &mistake, &fitting)
 }
 
-/// The commands that explain the most leading words, and at least `min_words`.
-fn list_readings(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
+/// The candidates for the longest run of leading words that matches any command. The run has at
+/// least `min_words` words.
+fn list_candidates(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
     for count in (min_words.max(1)..=line.words.len().min(MAX_WORDS)).rev() {
         let typed = &line.words[..count];
         let paths = match PHRASES
@@ -131,7 +140,11 @@ fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> 
         children.sort();
         paths.extend(children.into_iter().map(|(_, path)| path));
     }
-    // A command without a noun covers its namesakes, as `apply` does `config apply`.
+    prefer_top_level_commands(paths)
+}
+
+/// Drops `config apply` if `paths` has the top-level `apply`, and likewise for other verbs.
+fn prefer_top_level_commands(mut paths: Vec<Vec<&str>>) -> Vec<Vec<&str>> {
     let top_level_verbs: Vec<_> = paths
         .iter()
         .filter(|path| path.len() == 1)
@@ -147,18 +160,18 @@ fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> 
 /// `None` unless each typed word means another word of `path`, and one of them its verb. A noun
 /// alone, as in `plugins`, means `list`.
 fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
-    let mut unused = path.to_vec();
+    let mut unmatched_words = path.to_vec();
     let mut total = 0;
     for word in typed {
-        let distances = unused.iter().enumerate();
+        let distances = unmatched_words.iter().enumerate();
         let (distance, at) = distances
             .filter_map(|(at, name)| Some((measure_distance(word, name)?, at)))
             .min()?;
-        unused.remove(at);
+        unmatched_words.remove(at);
         total += distance;
     }
     let verb = path.last();
-    let is_verb_typed = unused.last() != verb;
+    let is_verb_typed = unmatched_words.last() != verb;
     if is_verb_typed {
         Some(total)
     } else if verb == Some(&"list") {
@@ -169,10 +182,10 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
     }
 }
 
-/// The readings that take the line's arguments: the best of each noun.
-fn select_fitting(root: &Command, readings: &[Line]) -> Vec<(Fit, Line)> {
+/// The candidates that take the line's arguments: the best of each noun.
+fn select_fitting(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
     let mut fitting = Vec::new();
-    for siblings in readings.chunk_by(|a, b| a.words.first() == b.words.first()) {
+    for siblings in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {
         let repaired = siblings
             .iter()
             .filter_map(|line| repair(root, line.clone()));

@@ -26,12 +26,13 @@ impl Line {
             if arg == "help" && line.find_command(root).has_subcommands() {
                 line.rest.push("--help".to_owned());
             } else if arg.starts_with('-') {
-                let count = count_following_values(root, &arg);
+                let kind = classify_option(root, &arg);
                 line.rest.push(arg);
-                match count {
-                    Some(count) => line.rest.extend(args.by_ref().take(count)),
+                match kind {
+                    OptionKind::Global => {}
+                    OptionKind::GlobalBeforeValue => line.rest.extend(args.next()),
                     // After an option of the command itself, no word names a command.
-                    None => line.rest.extend(args.by_ref()),
+                    OptionKind::OfCommand => line.rest.extend(args.by_ref()),
                 }
             } else {
                 line.words.push(arg);
@@ -71,15 +72,23 @@ impl Line {
     }
 }
 
-/// How many further arguments belong to a global option; `None` for any other option.
-fn count_following_values(root: &Command, text: &str) -> Option<usize> {
-    let (option, attached) = root
-        .get_arguments()
-        .filter(|option| option.is_global_set())
-        .find_map(|option| Some((option, strip_option(option, text)?)))?;
-    Some(usize::from(
-        option.get_action().takes_values() && attached.is_empty(),
-    ))
+enum OptionKind {
+    /// A global option that is complete in one argument, such as `-ojson`.
+    Global,
+    /// A global option whose value is the next argument, such as `-o` in `-o json`.
+    GlobalBeforeValue,
+    OfCommand,
+}
+
+fn classify_option(root: &Command, text: &str) -> OptionKind {
+    for option in root.get_arguments().filter(|option| option.is_global_set()) {
+        match strip_option(option, text) {
+            Some("") if option.get_action().takes_values() => return OptionKind::GlobalBeforeValue,
+            Some(_) => return OptionKind::Global,
+            None => {}
+        }
+    }
+    OptionKind::OfCommand
 }
 
 /// If `text` is this option, returns what is attached to its name, as `json` is in `-ojson`.

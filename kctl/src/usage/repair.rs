@@ -61,17 +61,8 @@ fn move_version(command: &Command, line: &Line) -> Option<Line> {
     if !takes_plugin {
         return None;
     }
-    let at = line
-        .rest
-        .iter()
-        .position(|arg| arg.starts_with("--version"))?;
     let mut moved = line.clone();
-    let option = moved.rest.remove(at);
-    let version = match option.strip_prefix("--version=") {
-        Some(attached) => attached.to_owned(),
-        None if moved.rest.get(at)?.starts_with('-') => return None,
-        None => moved.rest.remove(at),
-    };
+    let version = take_version(&mut moved.rest)?;
     match moved.rest.first_mut().filter(|arg| !arg.starts_with('-')) {
         // A local source has no versions to choose from, so the version can only label it.
         Some(path) if path.starts_with(['.', '/']) => {
@@ -83,6 +74,19 @@ fn move_version(command: &Command, line: &Line) -> Option<Line> {
     Some(moved)
 }
 
+/// Removes `--version 1.2` or `--version=1.2` from `args`, and returns `1.2`.
+fn take_version(args: &mut Vec<String>) -> Option<String> {
+    let at = args.iter().position(|arg| arg.starts_with("--version"))?;
+    let option = args.remove(at);
+    if let Some(attached) = option.strip_prefix("--version=") {
+        return Some(attached.to_owned());
+    }
+    match args.get(at) {
+        Some(next) if !next.starts_with('-') => Some(args.remove(at)),
+        _ => None,
+    }
+}
+
 /// The lines in which an option of `command` stands for the `rejected` argument.
 fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Vec<Line>> {
     let at = line
@@ -91,15 +95,14 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
         .rposition(|arg| arg.split('=').next() == Some(rejected))?;
     let (replacements, value) = if rejected.starts_with('-') {
         let attached = line.rest[at].split_once('=').map(|(_, value)| value);
-        // A switch that is turned off has no counterpart.
-        if attached == Some("false") {
-            return None;
-        }
-        // kctl's switches take no value, so `=true` is dropped.
-        (
-            translate_option(rejected),
-            attached.filter(|value| *value != "true"),
-        )
+        let value = match attached {
+            // A switch that is turned off has no counterpart.
+            Some("false") => return None,
+            // kctl's switches take no value.
+            Some("true") => None,
+            other => other,
+        };
+        (translate_option(rejected), value)
     } else {
         // An unexpected operand may be the value of an option, such as 2 for `--to 2`.
         (OPERAND_OPTIONS.to_vec(), Some(rejected))

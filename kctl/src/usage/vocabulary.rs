@@ -1,6 +1,7 @@
 //! The words that users of kubectl, Helm, decK, LuaRocks and Pongo type, and kctl's words for them.
 
-/// Typed words, and the nouns or verbs that each may mean, the likeliest first.
+/// Typed words, and the nouns or verbs that each may mean, the likeliest first. In the tables of
+/// this file, the left side is a list of words separated by spaces, except in [`PHRASES`].
 const SYNONYMS: &[(&str, &str)] = &[
     ("rock release package", "plugin"),
     ("configuration cfg value", "config"),
@@ -142,7 +143,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
 pub const OPERAND_OPTIONS: [&str; 4] = ["--file", "--to", "--node", "--dir"];
 
 /// Verbs that change nothing, so that a wrong guess does no harm.
-pub const READING_VERBS: [&str; 7] = [
+pub const READ_ONLY_VERBS: [&str; 7] = [
     "list", "get", "status", "members", "history", "logs", "whoami",
 ];
 

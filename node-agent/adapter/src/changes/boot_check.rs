@@ -3,12 +3,15 @@
 //! If the test fails, it is repeated with only Kong's bundled plugins. The list counts as rejected
 //! only if that second test passes.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kctl_agent_core::gateway::Preflight;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_kong::conf::file::ConfFile;
 use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
 use kctl_kong::scratch::preflight::is_inconclusive;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -28,9 +31,8 @@ pub enum LoadVerdict {
 }
 
 impl Kong {
-    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it
-    /// uses only the settings that kong.conf does not have. Those came from Kong's start
-    /// environment, like `start_variables`.
+    /// Tests the plugin list of `wanted` in a temporary (*scratch*) Kong, with the settings of Kong's
+    /// next start. `start_variables` are the environment variables of that start.
     pub async fn test_load(
         &self,
         wanted: &WantedPlugins,
@@ -82,19 +84,32 @@ impl Kong {
         };
 
         // Blame the plugins only if Kong starts without them.
+        self.test_bundled_only(&cli, &conf, &directory, start_variables)
+            .await?;
+        Ok(LoadVerdict::Rejected(failure))
+    }
+
+    /// Starts a scratch Kong with the node's settings, but only with Kong's bundled plugins.
+    async fn test_bundled_only(
+        &self,
+        cli: &Cli,
+        conf: &ConfFile,
+        directory: &Path,
+        start_variables: &Environment,
+    ) -> Result<(), Failure> {
         let no_plugins = WantedPlugins::default();
         let mut environment = self
-            .next_start_environment(&cli, &conf, &no_plugins, start_variables)
+            .next_start_environment(cli, conf, &no_plugins, start_variables)
             .await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         // Older versions of Kong take plugins from this second list.
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
         let bundled_only = self
-            .preflight_runner(&cli, &environment, &directory, Preflight::Parse)
+            .preflight_runner(cli, &environment, directory, Preflight::Parse)
             .requiring_boot();
         bundled_only
-            .test_conf(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
+            .test_conf(&self.apply_change(conf, &self.change_for(&no_plugins))?)
             .await?;
-        Ok(LoadVerdict::Rejected(failure))
+        Ok(())
     }
 }

@@ -59,8 +59,10 @@ impl Kong {
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
     pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
-        let _known_outage = self.runtime.database_outage().ongoing()?;
-        self.find_outage().await
+        match self.runtime.database_outage().ongoing() {
+            Some(_) => self.find_outage().await,
+            None => None,
+        }
     }
 
     /// Records an outage, if there is one. Does not wait for workers that crash or hang.

@@ -63,8 +63,8 @@ impl Kong {
     ) -> Vec<DroppedValues> {
         let mut reports = Vec::new();
         for (plugin, operation) in &intent.operations {
-            // Only an upgrade or a downgrade between two known schemas can be compared.
             let Some((old, new)) = before.listed.get(plugin).zip(wanted.listed.get(plugin)) else {
+                // The plugin is being installed or removed.
                 continue;
             };
             let old_schema = self.schemas().get(&old.digest);
@@ -164,18 +164,19 @@ impl Kong {
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
             .collect();
 
-        let mut all_losses = self.record_hidden_fields(plugin, &bodies, old_schema, new_schema);
+        let all_losses = self.record_hidden_fields(plugin, &bodies, old_schema, new_schema);
 
         // A data plane has no Admin API to look up the names of routes. It reports nothing, and the
         // agent on Kong's control plane reports the same entities.
         let Some(api) = api else {
             return Ok(Summary::default());
         };
-        // Values that a user has set come before defaults.
-        all_losses.sort_by_key(|(_, loss)| loss.is_default);
+        let user_values = all_losses.iter().filter(|(_, loss)| !loss.is_default);
+        let defaults = all_losses.iter().filter(|(_, loss)| loss.is_default);
+        let named_losses: Vec<_> = user_values.chain(defaults).take(MAX_NAMED).collect();
 
         let mut lines = Vec::new();
-        for (body, loss) in all_losses.iter().take(MAX_NAMED) {
+        for (body, loss) in named_losses {
             lines.push(format!(
                 "{}: {}",
                 api.scope_of(body).await.describe(),

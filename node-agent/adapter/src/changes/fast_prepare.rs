@@ -48,13 +48,7 @@ impl Kong {
         let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
 
-        // The prepared files must come from the current kong.conf and the installed Kong.
-        let has_unfinished_change = self.state_file.snapshot().pending.is_some();
-        let is_prefix_up_to_date = !has_unfinished_change
-            && conf.modified.max(self.installed_at()) <= prepared.modified
-            && conf.conf.plugins().ok()? == prepared.plugins().ok()?
-            && conf.conf.nginx().is_subset(&prepared.conf.nginx())
-            && prepared.has_same_files(self.prefix());
+        let is_prefix_up_to_date = self.is_prefix_up_to_date(conf, prepared);
         if !changes_only_link_dir || !is_prefix_up_to_date {
             return None;
         }
@@ -71,6 +65,25 @@ impl Kong {
         self.nginx_accepts(prepared, tree)
             .await
             .then_some(PathReplacement { from, to })
+    }
+
+    /// Whether the prepared files come from the current kong.conf and the installed Kong.
+    fn is_prefix_up_to_date(&self, conf: &ConfFile, prepared: &KongEnv) -> bool {
+        let has_unfinished_change = self.state_file.snapshot().pending.is_some();
+        if has_unfinished_change {
+            return false;
+        }
+        let inputs_changed_at = conf.modified.max(self.installed_at());
+        if inputs_changed_at > prepared.modified {
+            return false;
+        }
+        let (Ok(conf_plugins), Ok(prepared_plugins)) = (conf.conf.plugins(), prepared.plugins())
+        else {
+            return false;
+        };
+        let has_same_settings =
+            conf_plugins == prepared_plugins && conf.conf.nginx().is_subset(&prepared.conf.nginx());
+        has_same_settings && prepared.has_same_files(self.prefix())
     }
 
     /// Points the prepared files at another link directory. Returns true only if both the nginx

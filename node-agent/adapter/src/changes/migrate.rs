@@ -8,6 +8,7 @@
 //!
 //! Between the two, the flag `migrating` is set in the agent's state file.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kctl_agent_core::wanted::WantedPlugins;
@@ -44,7 +45,8 @@ impl Kong {
     }
 
     /// Returns the plugins that need `kong migrations up`: those that get another release, unless
-    /// they roll back to a fully migrated one. Records the releases that they leave.
+    /// they roll back to a fully migrated one. Records each plugin's present release as its
+    /// *rollback target*, so that a later return to it is recognized.
     fn choose_plugins_and_record_rollback_targets<'a>(
         &self,
         wanted: &'a WantedPlugins,
@@ -201,11 +203,6 @@ impl Kong {
         }
 
         let path = parsed.get("lua_package_path").unwrap_or_default();
-        let has_migrations = |plugin: &String| {
-            MODULES.iter().any(|part| {
-                resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some()
-            })
-        };
         let migrations = Migrations {
             cli,
             prefix: self.prefix(),
@@ -221,9 +218,16 @@ impl Kong {
             planned: plugins
                 .iter()
                 .map(ToString::to_string)
-                .filter(has_migrations)
+                .filter(|plugin| has_migrations(plugin, &path, &directory))
                 .collect(),
         };
         Ok((!migrations.planned.is_empty()).then_some(migrations))
     }
+}
+
+fn has_migrations(plugin: &str, lua_path: &str, working_dir: &Path) -> bool {
+    MODULES.iter().any(|part| {
+        let module = format!("kong.plugins.{plugin}.{part}");
+        resolve(lua_path, working_dir, &module).is_some()
+    })
 }

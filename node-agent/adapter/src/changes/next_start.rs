@@ -80,15 +80,7 @@ impl Kong {
             Err(failure) => failure,
         };
 
-        // The failure is final, unless another plugin may be its cause. That is possible only if
-        // the unchanged kong.conf fails too.
-        let lacks_configured_plugin = failure.message.contains(phrases::NOT_ENABLED);
-        let is_file_itself_invalid =
-            failure.code == Code::DECLARATIVE_CONFIG_INVALID && !lacks_configured_plugin;
-        if is_file_itself_invalid
-            || is_inconclusive(&failure.code)
-            || whole_list.find_existing_failure(&conf.text).await.is_none()
-        {
+        if !may_be_caused_by_other_plugin(&failure, &whole_list, &conf.text).await {
             return Err(failure);
         }
 
@@ -108,4 +100,23 @@ impl Kong {
             other_plugins_failure: Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
         })
     }
+}
+
+/// Whether `failure`, the result of testing the whole list with `runner`, may be due to a plugin
+/// that does not change.
+async fn may_be_caused_by_other_plugin(
+    failure: &Failure,
+    runner: &PreflightRunner<'_>,
+    unchanged_conf: &[u8],
+) -> bool {
+    // Kong also calls its declarative file invalid if the file only names a plugin that is missing.
+    let lacks_configured_plugin = failure.message.contains(phrases::NOT_ENABLED);
+    if failure.code == Code::DECLARATIVE_CONFIG_INVALID && !lacks_configured_plugin {
+        return false;
+    }
+    if is_inconclusive(&failure.code) {
+        return false;
+    }
+    // Another plugin would break the unchanged kong.conf too.
+    runner.find_existing_failure(unchanged_conf).await.is_some()
 }

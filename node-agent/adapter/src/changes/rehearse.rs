@@ -95,14 +95,15 @@ impl Kong {
             return compare(&plan, rehearsal.tasks, &[], &[]).reports;
         }
 
-        let document = self.fit_document(&plan, wanted);
+        let first_document = self.fit_document(&plan, wanted);
         let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
-        // Kong rejects values for which the new release has no field. Dropping them takes its
-        // schema, which only a started Kong tells. Usually the preflight has asked one.
+        // The new release fails to start if the document has values for which it has no field.
+        // `fit_document` drops those only once it knows the release's schema. So wait for the
+        // preflight, which usually learns the schema, and retry if the document then changes.
         if let Err(Obstacle::NewRelease(_)) = result {
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
-            if self.fit_document(&plan, wanted) != document {
+            if self.fit_document(&plan, wanted) != first_document {
                 result = self.compare_releases(&plan, wanted, rehearsal).await;
             }
         }
@@ -114,12 +115,12 @@ impl Kong {
         let plan = self
             .plan_rehearsal(&self.read_prepared()?, rehearsal.tasks)
             .await?;
-        let of_servers = self.config.server_env.values().flat_map(Clone::clone);
+        let server_variables = self.config.server_env.values().flat_map(Clone::clone);
         let variables = self
             .identity()
             .likely_variables()
             .into_iter()
-            .chain(of_servers);
+            .chain(server_variables);
         let secrets = variables
             .filter(|(name, value)| is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES)
             .map(|(_, value)| value)
@@ -160,17 +161,10 @@ impl Kong {
             .await;
         comparison
             .map(|comparison| comparison.reports)
-            .map_err(|error| match error {
-                (Side::Former, StartError::Failed(failure)) => {
-                    Obstacle::FormerRelease(scrub(plan, &failure.message))
-                }
-                (Side::New, StartError::Failed(failure)) => {
-                    Obstacle::NewRelease(scrub(plan, &failure.message))
-                }
-                (_, error) => Obstacle::Seal(error),
-            })
+            .map_err(|(side, error)| explain_failed_start(side, error, plan))
     }
 
+    /// The kong.conf, the document and the plugin servers for a scratch Kong that runs `plugins`.
     fn set_up(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
         let routes = plan.routes.values();
@@ -211,6 +205,19 @@ impl Kong {
             }
         }
         document
+    }
+}
+
+/// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.
+fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
+    match (side, error) {
+        (Side::Former, StartError::Failed(failure)) => {
+            Obstacle::FormerRelease(scrub(plan, &failure.message))
+        }
+        (Side::New, StartError::Failed(failure)) => {
+            Obstacle::NewRelease(scrub(plan, &failure.message))
+        }
+        (_, error) => Obstacle::Seal(error),
     }
 }
 

@@ -221,9 +221,9 @@ impl Kong {
             };
             return Failure::new(code, output.failure_reason());
         }
-        if ProcessTree::of(self.prefix())
-            .is_none_or(|now| now.master != tree.master || now.is_quitting())
-        {
+        let does_master_still_run = ProcessTree::of(self.prefix())
+            .is_some_and(|now| now.master == tree.master && !now.is_quitting());
+        if !does_master_still_run {
             return Failure::new(Code::KONG_DOWN, output.failure_reason());
         }
 
@@ -248,15 +248,22 @@ impl Kong {
         tree: &ProcessTree,
         is_urgent: bool,
     ) -> bool {
-        let has_valid_pid_file =
-            || process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid);
-        if !is_urgent && !has_valid_pid_file() {
+        if !is_urgent && !self.has_valid_pid_file(tree) {
             return false;
         }
         if prepared.home() != ConfigHome::Database {
             // Before Kong 3, only the command carries a declarative configuration over.
             return prepared.dialect.version.major_minor() >= (3, 0);
         }
+        self.is_database_assumed_up(prepared, is_urgent).await
+    }
+
+    fn has_valid_pid_file(&self, tree: &ProcessTree) -> bool {
+        process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid)
+    }
+
+    /// Asks Kong about its database. For an urgent reload, it is enough that no outage is known.
+    async fn is_database_assumed_up(&self, prepared: &KongEnv, is_urgent: bool) -> bool {
         // The agent can check the database only through one of Kong's APIs.
         let Some(api) = self
             .admin_api(prepared)

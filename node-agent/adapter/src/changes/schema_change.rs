@@ -20,10 +20,11 @@ use kctl_kong::process::ProcessTree;
 use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
 use kctl_kong_config::fit::{find_losses, fit};
+use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::Kong;
 
@@ -77,8 +78,8 @@ impl Kong {
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
-        // A *hidden* field has a value in the database, which Kong does not show because the
-        // running release lacks the field. Leave out recorded fields that the release has again.
+        // An earlier change may have *hidden* fields: their values are still in the database, but
+        // Kong does not show them. They stay hidden for as long as the running release lacks them.
         if let Some(running_schema) = &running_schema {
             configs.hidden = self.hidden_fields(plugin);
             for paths in configs.hidden.values_mut() {
@@ -92,11 +93,7 @@ impl Kong {
                 continue;
             };
             let may_drop = check.may_drop_values
-                || running_schema.as_ref().is_some_and(|old_schema| {
-                    find_losses(old_schema, &new_schema, config)
-                        .iter()
-                        .all(|loss| loss.is_default)
-                });
+                || loses_only_defaults(config, running_schema.as_ref(), &new_schema);
             let removed_values = fit(&new_schema, config);
             if removed_values.is_empty() {
                 continue;
@@ -203,12 +200,10 @@ impl Kong {
         };
         let staged = file.stage(&text)?;
 
-        // Kong must be able to start between the two writes. So the release in kong.conf must at
-        // all times have a field for each value in the declarative file: values come back after
-        // kong.conf is written, and leave before. An entry loses its marker when its values return.
-        let restores_values =
-            text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
-        if restores_values {
+        // Kong must be able to start between the two writes, so the release in kong.conf must
+        // always have a field for each value in the declarative file. Hence kong.conf comes first
+        // if values are restored, and last if they are removed.
+        if restores_values(&file.text, &text) {
             self.write_conf(change)?;
             staged.commit()
         } else {
@@ -216,4 +211,23 @@ impl Kong {
             self.write_conf(change)
         }
     }
+}
+
+/// Whether an edit of the declarative file puts kept values back. Such an entry loses its marker.
+fn restores_values(old_text: &str, new_text: &str) -> bool {
+    new_text.matches(WHOLE_CONFIG_KEY).count() < old_text.matches(WHOLE_CONFIG_KEY).count()
+}
+
+fn loses_only_defaults(
+    config: &Map<String, Value>,
+    old_schema: Option<&Schema>,
+    new_schema: &Schema,
+) -> bool {
+    // Only the old schema tells which values are defaults.
+    let Some(old_schema) = old_schema else {
+        return false;
+    };
+    find_losses(old_schema, new_schema, config)
+        .iter()
+        .all(|loss| loss.is_default)
 }

@@ -83,13 +83,14 @@ impl Kong {
     /// Whether `conf` names exactly the servers of `wanted`.
     pub(super) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
         let servers = self.choose_servers(wanted);
-        let named = homes_in(conf);
-        self.releases_with_servers_in(conf) == servers.iter().map(|server| server.digest).collect()
-            && servers.iter().all(|server| named.contains(&server.home()))
+        let wanted_releases: BTreeSet<_> = servers.iter().map(|server| server.digest).collect();
+        let conf_homes = homes_in(conf);
+        self.releases_with_servers_in(conf) == wanted_releases
+            && servers.iter().all(|server| conf_homes.contains(&server.home()))
     }
 
-    /// Warnings about servers of the running Kong that listen, but are shared or in the wrong
-    /// control group.
+    /// Warnings about servers that work, but are shared by old and new workers, or are outside the
+    /// cgroup of Kong's master.
     pub(crate) fn server_risks(&self, prepared: &KongEnv, tree: &ProcessTree) -> Vec<Failure> {
         let mut risks = Vec::new();
         for server in prepared_servers(prepared) {
@@ -146,26 +147,13 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
         // no user.
-        let serves_requests = self
-            .setting("role")
-            .is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
-        let user = serves_requests.then(|| self.server_user(server, tree.as_ref()));
+        let user = match self.setting("role").map(|role| KongRole::parse(&role)) {
+            Some(KongRole::ControlPlane) => None,
+            _ => Some(self.server_user(server, tree.as_ref())),
+        };
         let variables = self.server_variables(server);
         let server = server.clone();
-
-        let clients = match &tree {
-            // Kong is down, so every worker of its next start may use the server.
-            None => Clients::Any,
-            // A known server keeps its clients. That includes a server whose home another program
-            // has deleted, because workers may still use its socket.
-            Some(_)
-                if server.home().exists() || self.configured_homes().contains(&server.home()) =>
-            {
-                server.clients()
-            }
-            // No running worker knows a new server.
-            Some(tree) => Clients::forked_after(tree),
-        };
+        let clients = self.choose_clients(&server, tree.as_ref());
 
         let prefix = self.prefix().to_owned();
         run_blocking(move || {
@@ -175,14 +163,30 @@ impl Kong {
         .await
     }
 
+    /// The workers that may use a server that is being set up.
+    fn choose_clients(&self, server: &Server, tree: Option<&ProcessTree>) -> Clients {
+        let Some(tree) = tree else {
+            // Kong is down, so every worker of its next start may use the server.
+            return Clients::Any;
+        };
+        // An existing server keeps its clients. That includes a configured server whose home
+        // another program has deleted, because workers may still use its socket.
+        let home = server.home();
+        if home.exists() || self.configured_homes().contains(&home) {
+            return server.clients();
+        }
+        // No running worker knows a new server.
+        Clients::forked_after(tree)
+    }
+
     /// The homes of servers that kong.conf does not name. They end after the last old worker.
     pub fn old_servers(&self) -> Vec<PathBuf> {
-        let named = self
+        let conf_homes = self
             .read_conf()
             .map(|file| homes_in(&file.conf))
             .unwrap_or_default();
         let mut homes = Server::homes(&self.config.lua_dir);
-        homes.retain(|home| !named.contains(home));
+        homes.retain(|home| !conf_homes.contains(home));
         homes
     }
 

@@ -2,12 +2,16 @@
 //!
 //! `kctl doctor` reloads a file that it has repaired. The boot gate edits the file before Kong
 //! starts. Nothing here rolls back after a failure.
+//!
+//! The *link directory* has links to the releases that Kong loads. The *proof* is the check of the
+//! new workers after a reload.
 
 use std::path::{Path, PathBuf};
 
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::ensure_room;
 use kctl_kong::admin_api;
+use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::process::ProcessTree;
 use kctl_shared::codes::Code;
@@ -31,21 +35,7 @@ impl Kong {
         let prepared = self.read_prepared()?;
         let names = conf.conf.plugins()?;
 
-        self.check_owns_servers()?;
-        let no_removed_plugins = Default::default();
-        self.check_reload_keeps_entities(&prepared, &no_removed_plugins)
-            .await?;
-        self.check_posted_config_allows(&prepared, &names, IfBroken::Reload)
-            .await?;
-        match self
-            .check_reload_preconditions(&prepared, &tree, &names)
-            .await
-        {
-            Ok(()) => {}
-            // The reload may be what repairs an Admin API that does not answer.
-            Err(failure) if admin_api::FAILURES.contains(&failure.code) => {}
-            Err(failure) => return Err(failure),
-        }
+        self.check_can_reload_conf(&prepared, &tree, &names).await?;
 
         let cli = self.cli(Some(&tree))?;
         // The proof expects no particular plugin, only new workers with the file's link directory.
@@ -68,6 +58,29 @@ impl Kong {
         .map_err(ReloadFailure::into_failure)
     }
 
+    /// Checks that a reload with the plugins `names` would succeed, and lose no configuration.
+    async fn check_can_reload_conf(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        self.check_owns_servers()?;
+        let no_removed_plugins = Default::default();
+        self.check_reload_keeps_entities(prepared, &no_removed_plugins)
+            .await?;
+        self.check_posted_config_allows(prepared, names, IfBroken::Reload)
+            .await?;
+        match self
+            .check_reload_preconditions(prepared, tree, names)
+            .await
+        {
+            // The reload may be what repairs an Admin API that does not answer.
+            Err(failure) if admin_api::FAILURES.contains(&failure.code) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Renders kong.conf into the prefix without a signal to Kong.
     ///
     /// # Errors
@@ -80,7 +93,7 @@ impl Kong {
         self.prepare(&cli, environment).await
     }
 
-    /// Names in kong.conf's directive, and our link directory in it.
+    /// The plugins that kong.conf lists, and the link directory on its Lua path.
     ///
     /// # Errors
     /// The codes for a configuration file that cannot be read.

@@ -5,6 +5,8 @@
 //! It polls until a new worker set has replaced the old one, and those workers pass all checks. It
 //! gives up at once on an error that waiting cannot fix, and otherwise at the time limit.
 
+mod watches;
+
 use std::time::Duration;
 
 use kctl_agent_core::wanted::WantedPlugins;
@@ -22,21 +24,15 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
 use tokio::time::Instant;
 
+use self::watches::{AdminApiWatch, HungWorkerWatch};
 use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
 use crate::Kong;
 
 /// The time between two checks while the master loads the plugins. nginx keeps the old workers
 /// serving for 100 ms after it has forked new ones.
 const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
-/// If all workers are new and the Admin API still fails after this time, it is broken and not just
-/// starting.
-const BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// How often to check whether workers that are still starting wait for the database.
 const DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An old worker that still ignores the reload after this time beside new workers is killed.
-const HUNG_AFTER: Duration = Duration::from_secs(10);
-/// The same for workers that crashed or hung before the reload.
-const HUNG_AFTER_IF_BROKEN: Duration = Duration::from_millis(1500);
 
 /// The state of Kong just before its master gets SIGHUP, the signal to reload.
 #[derive(Debug)]
@@ -100,68 +96,6 @@ enum Unproven {
     NewWorkersFail(Failure),
 }
 
-/// Measures for how long the Admin API of the new workers has failed without interruption.
-#[derive(Default)]
-struct AdminApiWatch {
-    failing_since: Option<Instant>,
-}
-
-impl AdminApiWatch {
-    /// Records why the new workers failed their latest check.
-    fn record(&mut self, failure: &Failure) {
-        if failure.code == Code::ADMIN_API_BROKEN {
-            self.failing_since.get_or_insert_with(Instant::now);
-        } else {
-            self.reset();
-        }
-    }
-
-    fn reset(&mut self) {
-        self.failing_since = None;
-    }
-
-    fn stays_broken(&self) -> bool {
-        self.failing_since
-            .is_some_and(|since| since.elapsed() > BROKEN_AFTER)
-    }
-}
-
-/// Kills the old workers that keep taking connections beside new ones, because they hang.
-struct HungWorkerWatch {
-    timeout: Duration,
-    new_workers_since: Option<Instant>,
-    has_killed: bool,
-}
-
-impl HungWorkerWatch {
-    fn new(baseline: &ReloadBaseline) -> Self {
-        let timeout = if baseline.has_broken_workers {
-            HUNG_AFTER_IF_BROKEN
-        } else {
-            HUNG_AFTER
-        };
-        Self {
-            timeout,
-            new_workers_since: None,
-            has_killed: false,
-        }
-    }
-
-    fn kill_if_overdue(&mut self, tree: &ProcessTree, baseline: &ReloadBaseline) {
-        let (old, new): (Vec<_>, Vec<_>) = tree
-            .serving()
-            .partition(|worker| baseline.has_worker(*worker));
-        if self.has_killed || new.is_empty() {
-            return;
-        }
-        let waiting_since = self.new_workers_since.get_or_insert_with(Instant::now);
-        if waiting_since.elapsed() > self.timeout {
-            old.into_iter().for_each(process::kill_hung);
-            self.has_killed = true;
-        }
-    }
-}
-
 impl Kong {
     /// Proves that Kong took the HUP that was sent after `baseline`, and that it now runs what is
     /// wanted.
@@ -178,7 +112,7 @@ impl Kong {
         let deadline = Instant::now() + self.limits.proof;
         let mut hung_workers = HungWorkerWatch::new(baseline);
         let mut admin_api = AdminApiWatch::default();
-        let mut runtime_error = None;
+        let mut first_lua_error = None;
         let mut database_checked_at = Instant::now();
 
         loop {
@@ -197,7 +131,7 @@ impl Kong {
             if let Some(failure) = find_init_failure(&logged_errors) {
                 return Err(failure);
             }
-            runtime_error = runtime_error.or_else(|| find_runtime_error(&logged_errors));
+            first_lua_error = first_lua_error.or_else(|| find_runtime_error(&logged_errors));
 
             let failure = match self.attempt_proof(wanted, baseline, tree).await {
                 Ok(tree) => {
@@ -223,29 +157,32 @@ impl Kong {
             {
                 return Err(prefer_logged_cause(
                     failure,
-                    runtime_error,
+                    first_lua_error,
                     &baseline.log.poll_of(master),
                 ));
             }
 
-            // Workers that are slow to start may be waiting for the database. The time in which the
-            // master loads the plugins does not count, because no new worker exists yet.
             if is_loading {
+                // No new worker exists yet that could wait for the database.
                 database_checked_at = Instant::now();
-            } else if database_checked_at.elapsed() > DATABASE_CHECK_INTERVAL {
-                if let Some(outage) = self.find_outage_while_starting().await {
-                    return Err(outage);
-                }
-                database_checked_at = Instant::now();
-            }
-
-            let pause = if is_loading {
-                POLL_WHILE_LOADING
+                tokio::time::sleep(POLL_WHILE_LOADING).await;
             } else {
-                POLL_INTERVAL
-            };
-            tokio::time::sleep(pause).await;
+                self.check_database_if_due(&mut database_checked_at).await?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         }
+    }
+
+    /// Fails if new workers are slow to start because they wait for a database that hangs.
+    async fn check_database_if_due(&self, checked_at: &mut Instant) -> Result<(), Failure> {
+        if checked_at.elapsed() <= DATABASE_CHECK_INTERVAL {
+            return Ok(());
+        }
+        if let Some(outage) = self.find_outage_while_starting().await {
+            return Err(outage);
+        }
+        *checked_at = Instant::now();
+        Ok(())
     }
 
     /// Waits until the new workers get each other's events; before that, they may miss a new
@@ -338,8 +275,18 @@ impl Kong {
         self.check_loaded_plugins(wanted, prepared, tree).await?;
         self.check_posted_config_loads(prepared, wanted).await?;
         self.check_files(wanted, prepared, tree)?;
+        let readiness = self.readiness(prepared).await;
+        self.judge_readiness(readiness, baseline, prepared)
+    }
 
-        match self.readiness(prepared).await {
+    /// Fails if the reload may be why Kong is not ready. `readiness` is `None` without an answer.
+    fn judge_readiness(
+        &self,
+        readiness: Option<Readiness>,
+        baseline: &ReloadBaseline,
+        prepared: &KongEnv,
+    ) -> Result<(), Failure> {
+        match readiness {
             Some(Readiness::NotReady(reason)) => {
                 // The same reason as before is not the fault of this reload, unless it says that a
                 // reload is unfinished.
@@ -378,13 +325,13 @@ fn is_permanent(code: &Code) -> bool {
 /// Replaces `failure`, which names a symptom, with its cause if Kong has logged one.
 fn prefer_logged_cause(
     failure: Failure,
-    earlier_runtime_error: Option<String>,
+    earlier_lua_error: Option<String>,
     latest_errors: &[LoggedError],
 ) -> Failure {
     if let Some(cause) = find_init_failure(latest_errors) {
         return cause;
     }
-    match earlier_runtime_error.or_else(|| find_runtime_error(latest_errors)) {
+    match earlier_lua_error.or_else(|| find_runtime_error(latest_errors)) {
         Some(message) if failure.code == Code::ADMIN_API_BROKEN => {
             Failure::new(Code::ADMIN_API_BROKEN, quote(&message))
         }

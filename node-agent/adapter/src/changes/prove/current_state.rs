@@ -6,7 +6,7 @@
 //! then the workers. A success is saved as a *proof*, which lists the verified workers. These
 //! workers need fewer checks the next time.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::node_conf::NodeConf;
@@ -106,12 +106,6 @@ impl Kong {
         tree: &ProcessTree,
         state: &AdapterState,
     ) -> Result<(), Failure> {
-        // In clock ticks. Without a worker, the maximum lets no file count as newer.
-        let oldest_start = tree
-            .serving()
-            .map(|worker| worker.started)
-            .min()
-            .unwrap_or(u64::MAX);
         let path = self.running_lua_path(prepared);
 
         for (plugin, release) in &wanted.listed {
@@ -120,9 +114,8 @@ impl Kong {
                 // There is no proof, and this install method puts every release into the same
                 // directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
-                    resolve::plugin_changed_at(&path, &self.working_dir(), plugin).is_some_and(
-                        |at| process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS),
-                    )
+                    resolve::plugin_changed_at(&path, &self.working_dir(), plugin)
+                        .is_some_and(|changed_at| has_worker_older_than(tree, changed_at))
                 }
                 // Each release has its own directory, so no other one can have been there.
                 None => false,
@@ -148,15 +141,11 @@ impl Kong {
         let poller = Poller::every(POLL_INTERVAL * 2).for_at_most(grace);
         loop {
             // A master has no workers while it loads the plugins.
-            let is_starting =
+            let is_master_loading =
                 ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
-            let is_transient = |code: &Code| match code {
-                Code::RELOAD_NOT_TAKEN => is_starting,
-                code => matches!(code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE),
-            };
             match self.prove_current_state(wanted).await {
                 // Another program may have started or reloaded Kong a moment ago.
-                Err(failure) if is_transient(&failure.code) => {
+                Err(failure) if is_transient(&failure.code, is_master_loading) => {
                     poller.pause().await.map_err(|TimedOut| failure)?;
                 }
                 verdict => return verdict,
@@ -200,6 +189,22 @@ impl Kong {
         }
         Ok(())
     }
+}
+
+/// Whether a failure with this code may only mean that Kong has not finished its start or reload.
+fn is_transient(code: &Code, is_master_loading: bool) -> bool {
+    match code {
+        Code::RELOAD_NOT_TAKEN => is_master_loading,
+        Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE => true,
+        _ => false,
+    }
+}
+
+/// Whether a serving worker started before `time`, by more than rounding explains.
+fn has_worker_older_than(tree: &ProcessTree, time: SystemTime) -> bool {
+    let ticks = process::ticks_of(time);
+    tree.serving()
+        .any(|worker| worker.started.saturating_add(ROUNDING_TICKS) < ticks)
 }
 
 /// Checks that kong.conf has every wanted nginx setting, and no other in kctl's own lines.

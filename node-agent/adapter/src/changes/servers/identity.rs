@@ -50,11 +50,12 @@ impl Kong {
             .or_else(|| self.next_start_setting("nginx_user"));
         // Only a master that runs as root gives its workers another user.
         let is_master_root = identity.rights.user == 0;
-        // Without a setting, a custom template may name the user. The former one is the best guess.
-        let is_unknown =
-            identity.source == Source::Guess || (is_master_root && directive.is_none());
+        // Without a setting, a custom nginx template may name the user.
+        let may_template_decide = is_master_root && directive.is_none();
+        let is_master_unknown = identity.source == Source::Guess;
         match former {
-            Some(user) if is_unknown => user,
+            // In doubt, the former user is the best guess.
+            Some(user) if is_master_unknown || may_template_decide => user,
             _ => identity.worker_rights(directive.as_deref()).into(),
         }
     }
@@ -77,33 +78,32 @@ impl Kong {
         self.pick_server_variables(&server.plugin, &self.visible_variables(server))
     }
 
-    /// As [`Self::server_variables`], for a master with the `visible` variables.
-    pub(crate) fn pick_server_variables(
-        &self,
-        plugin: &PluginName,
-        visible: &Variables,
-    ) -> Variables {
-        // Before Kong's first start, the prefix has no nginx.conf yet. So also read the directives
-        // that Kong will render from its settings.
+    /// The `env` and `include` directives that Kong will render from its settings. They are needed
+    /// before Kong's first start, when the prefix has no nginx.conf yet.
+    fn render_main_directives(&self) -> String {
         let mut settings = String::new();
         for directive in ["env", "include"] {
             if let Some(value) = self.setting(&format!("nginx_main_{directive}")) {
                 settings += &format!("{directive} {value};");
             }
         }
+        settings
+    }
+
+    /// As [`Self::server_variables`], for a master with the `visible` variables.
+    pub(crate) fn pick_server_variables(
+        &self,
+        plugin: &PluginName,
+        visible: &Variables,
+    ) -> Variables {
+        let settings = self.render_main_directives();
         let directives = includes::read_with(self.prefix(), &settings).into_iter();
         let directives =
             directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
 
-        // `env NAME=VALUE;` sets a variable, and `env NAME;` passes on the master's.
-        let with_value = |entry: &str| match entry.split_once('=') {
-            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
-            None => Some((entry.to_owned(), visible.get(entry)?.clone())),
-        };
-
         // nginx always passes TZ.
-        let mut variables = Variables::from_iter(with_value("TZ"));
-        variables.extend(directives.filter_map(|directive| with_value(directive.first())));
+        let mut variables = Variables::from_iter(resolve_env("TZ", visible));
+        variables.extend(directives.filter_map(|directive| resolve_env(directive.first(), visible)));
         // Drop the variables that are meant only for Kong's own processes or for kctl. `PATH`
         // counts as one, but every server gets a `PATH`, and `env PATH` replaces the default.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
@@ -115,6 +115,15 @@ impl Kong {
                 .unwrap_or_default(),
         );
         variables
+    }
+}
+
+/// The name and the value for the argument of an `env` directive. `env NAME=VALUE;` sets a variable,
+/// and `env NAME;` passes on the master's, if it has one.
+fn resolve_env(argument: &str, master_variables: &Variables) -> Option<(String, String)> {
+    match argument.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((argument.to_owned(), master_variables.get(argument)?.clone())),
     }
 }
 

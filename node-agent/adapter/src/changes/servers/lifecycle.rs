@@ -142,19 +142,17 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
         return recorded;
     };
     let is_serving = serving.contains(server);
-    // A retired server gets no new clients: only the listed workers may still use it.
-    let is_retired = matches!(recorded, Clients::Only(_));
 
-    let clients = if is_retired && is_serving {
-        // Another program has reloaded Kong with a former kong.conf.
-        Clients::Any
-    } else if !is_retired && !is_serving && recorded.may_any_run(tree) {
+    let clients = match recorded {
+        // The server was *retired*: limited to a fixed list of old workers. But another program has
+        // reloaded Kong with a former kong.conf, so new workers use it again.
+        Clients::Only(_) if is_serving => Clients::Any,
+        Clients::Only(_) => return recorded,
         // A reload has replaced the server, but old workers still run.
-        recorded.retire(tree)
-    } else {
-        // This includes a server without workers yet: the doctor may be about to reload Kong with
-        // it.
-        return recorded;
+        _ if !is_serving && recorded.may_any_run(tree) => recorded.retire(tree),
+        // The server is in use, or has no workers yet: `kctl doctor` may be about to reload Kong
+        // with it.
+        _ => return recorded,
     };
     if let Err(failure) = server.record_clients(&clients) {
         tracing::debug!(%failure, "cannot record the workers of a plugin server");

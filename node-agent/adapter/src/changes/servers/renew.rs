@@ -174,8 +174,18 @@ fn renew(
         return Ok(next);
     };
 
-    // The successor did not start. Only a return to a former release may share the current server.
     let _retried_later = servers::remove(&next.home());
+    share_or_fail(current, tree, purpose, failure)
+}
+
+/// Handles the `failure` to start a successor. A return to a former release goes on, and lets old
+/// and new workers share `current`. Any other change fails.
+fn share_or_fail(
+    current: Server,
+    tree: &ProcessTree,
+    purpose: Purpose,
+    failure: Failure,
+) -> Result<Server, Failure> {
     if !purpose.goes_back() {
         let message = format!(
             "each reload needs a new server beside the running one, but {}",

@@ -1,0 +1,153 @@
+//! Checks a change of the running Kong's plugins before any file is edited, and gathers what the
+//! later steps need.
+//!
+//! A failed check gives `Waiting` if the agent should retry later, and `Refused` if the change has
+//! failed for good. A *repair* is a change that brings Kong back to its last verified state. The
+//! *prepared* configuration is the output of the last `kong prepare`.
+
+use kctl_agent_core::gateway::EnactError::{self, Refused, Waiting};
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_host::durable::{self, ensure_free};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{Failure, Purpose};
+
+use crate::Kong;
+use crate::changes::fast_prepare::PathReplacement;
+use crate::entities::memory_only::IfBroken;
+
+/// Bytes for the files that one reload writes. Other changes need much more free space, so that
+/// this much is left for their rollback.
+const ROLLBACK_DISK_SPACE: u64 = 256 << 10;
+
+/// A change that has passed its checks, with everything that the later steps need.
+pub(super) struct ChangePlan<'a> {
+    pub wanted: &'a WantedPlugins,
+    /// The last verified state.
+    pub before: &'a WantedPlugins,
+    pub purpose: Purpose,
+    pub change: ConfChange,
+    /// The text of kong.conf after `change`.
+    pub edited: Vec<u8>,
+    /// The plugins that `edited` lists.
+    pub names: Vec<String>,
+    /// The prepared configuration before the change.
+    pub prepared: KongEnv,
+    /// A shortcut in place of `kong prepare`, if one is possible.
+    pub replacement: Option<PathReplacement>,
+    pub cli: Cli,
+    pub environment: Environment,
+}
+
+impl ChangePlan<'_> {
+    pub fn is_repair(&self) -> bool {
+        self.wanted == self.before
+    }
+
+    pub fn new_go_releases(&self) -> Vec<Digest> {
+        self.wanted
+            .go_releases()
+            .map(|(_, release)| release.digest)
+            .filter(|digest| {
+                self.before
+                    .go_releases()
+                    .all(|(_, old)| old.digest != *digest)
+            })
+            .collect()
+    }
+}
+
+impl Kong {
+    /// Runs all checks before the first write, so that a failed one leaves nothing to roll back.
+    pub(super) async fn check_and_plan<'a>(
+        &self,
+        wanted: &'a WantedPlugins,
+        before: &'a WantedPlugins,
+        purpose: Purpose,
+    ) -> Result<ChangePlan<'a>, EnactError> {
+        let tree = self.running_processes().map_err(Waiting)?;
+        let prepared = self.read_prepared().map_err(Refused)?;
+        let change = self.change_for(wanted);
+        let (conf, edited) = self.read_and_edit_conf(&change).map_err(Refused)?;
+
+        // Refuse if the disk is full, a needed restart is impossible, or variables override the
+        // edit.
+        self.check_disk_space(purpose).map_err(Refused)?;
+        self.check_can_restart(&prepared, Some(&tree))
+            .map_err(Refused)?;
+        self.check_conf_is_in_effect(&conf, &prepared, wanted)
+            .map_err(Refused)?;
+
+        // Kong's database must be up, and no configuration may use a plugin that the reload drops.
+        // That includes a configuration that was *posted* to `/config`.
+        let names = self.parse_plugin_names(&edited).map_err(Refused)?;
+        self.check_posted_config_allows(&prepared, &names, IfBroken::Wait)
+            .await
+            .map_err(Waiting)?;
+        let is_repair = wanted == before;
+        // To save time, look for a shortcut in place of `kong prepare` while those checks run.
+        let (replacement, preconditions) = tokio::join!(
+            self.plan_fast_prepare(&conf, &edited, &prepared, &tree),
+            self.check_database_and_used_plugins(&prepared, &tree, &names, is_repair)
+        );
+        preconditions.map_err(Waiting)?;
+        let entities_check = self.check_reload_keeps_entities(&prepared, &wanted.unlisted);
+        self.check_if_responsive(&prepared, &names, entities_check)
+            .await
+            .map_err(Refused)?;
+
+        // Find the `KONG_*` variables with which `kong prepare` keeps all other running settings.
+        let cli = self.cli(Some(&tree)).map_err(Refused)?;
+        let environment = self
+            .infer_environment(&cli, &edited, &prepared, wanted, Some(tree.master))
+            .await
+            .map_err(Refused)?;
+        self.check_keeps_nginx_conf(&cli, &tree).map_err(Refused)?;
+
+        // The first change on a node warns if the agent cannot see the command that starts Kong.
+        let is_first_change = before.listed.is_empty() && !wanted.listed.is_empty();
+        self.record_start_visibility(is_first_change, Some(&tree));
+        Ok(ChangePlan {
+            wanted,
+            before,
+            purpose,
+            change,
+            edited,
+            names,
+            prepared,
+            replacement,
+            cli,
+            environment,
+        })
+    }
+
+    /// If the workers hang, a change skips these checks, because its new release may fix the
+    /// workers. A repair brings no new release, so it waits for their answers.
+    async fn check_database_and_used_plugins(
+        &self,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+        is_repair: bool,
+    ) -> Result<(), Failure> {
+        let checks = self.check_reload_preconditions(prepared, tree, names);
+        if is_repair {
+            checks.await
+        } else {
+            self.check_if_responsive(prepared, names, checks).await
+        }
+    }
+
+    fn check_disk_space(&self, purpose: Purpose) -> Result<(), Failure> {
+        let bytes = if purpose.goes_back() {
+            ROLLBACK_DISK_SPACE
+        } else {
+            durable::HEADROOM
+        };
+        ensure_free(&[self.prefix(), &self.config.state_dir], bytes)
+    }
+}

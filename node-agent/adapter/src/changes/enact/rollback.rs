@@ -1,0 +1,161 @@
+//! Undoes a failed change of Kong's plugins. `before` is the list of plugins to return to.
+//!
+//! If Kong has not got the signal to reload, restoring the files is enough. Otherwise the rollback
+//! also reloads Kong, and *proves* (verifies) that its workers run `before`.
+//!
+//! The files are kong.conf and the *prepared* configuration, which `kong prepare` renders from it. A
+//! *posted* configuration is one that a Kong without a database received through `POST /config`.
+
+use kctl_agent_core::gateway::Progress;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::kong_conf::ConfChange;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::logs::error_log::ErrorLog;
+use kctl_kong::process::ProcessTree;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::{Failure, Purpose, StepWord};
+
+use super::plan::ChangePlan;
+use crate::Kong;
+use crate::changes::prove::ReloadBaseline;
+use crate::changes::reload::ReloadFailure;
+use crate::entities::memory_only::IfBroken;
+
+impl Kong {
+    /// Takes Kong back to `before`. The caller holds the change lock.
+    pub(in crate::changes) async fn roll_back_locked(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
+        // There is nothing to undo if the files and the workers match `before` already.
+        if self.prove_once_started(before).await.is_ok() {
+            return Ok(());
+        }
+
+        let change = self.rollback_change(before);
+        let prepared = self.read_prepared()?;
+        let tree = ProcessTree::of(self.prefix());
+        let (_, edited) = self.read_and_edit_conf(&change)?;
+        let names = self.parse_plugin_names(&edited)?;
+
+        if tree.is_some() {
+            self.check_posted_config_survives(&prepared, &names).await?;
+        }
+
+        // Restore the files before requiring a running Kong, so that its next start uses the former
+        // configuration.
+        let cli = self.cli(tree.as_ref())?;
+        let master = tree.as_ref().map(|tree| tree.master);
+        let environment = self
+            .infer_environment(&cli, &edited, &prepared, before, master)
+            .await?;
+        self.write_conf_and_declarative_file(&change, before)?;
+        self.prepare(&cli, &environment).await?;
+        self.start_servers(before).await?;
+
+        // Start a Kong that the agent's own restart has left down: either the new configuration did
+        // not start, or the agent ended during the restart.
+        let is_down_after_restart =
+            tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us());
+        if is_down_after_restart {
+            return self
+                .start_and_prove(before, &cli, &prepared, &environment, progress)
+                .await;
+        }
+
+        self.check_kong_accepts_rollback(&prepared, &names).await?;
+        let new_go_releases: &[Digest] = &[];
+        self.reload(
+            before,
+            new_go_releases,
+            Purpose::Rescue,
+            &cli,
+            &environment,
+            progress,
+        )
+        .await
+        .map_err(ReloadFailure::into_failure)
+    }
+
+    /// Fails only if a posted configuration is known to use a plugin that `names` lacks. Such a
+    /// configuration outlasts a restart, so kong.conf must keep the plugin.
+    async fn check_posted_config_survives(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        let check = self.check_posted_config_allows(prepared, names, IfBroken::Reload);
+        match check.await {
+            Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that Kong runs and would accept the plugins `names`, because a rejected reload leaves
+    /// it in a worse state. A broken Admin API is no obstacle: the reload may repair it.
+    async fn check_kong_accepts_rollback(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        let tree = self.running_processes()?;
+        self.check_posted_config_allows(prepared, names, IfBroken::Reload)
+            .await?;
+        let check = self.check_used_plugins_are_listed(prepared, &tree, names);
+        self.check_if_responsive(prepared, names, check).await
+    }
+
+    /// Starts a Kong that is down, and verifies that it runs `plugins`.
+    async fn start_and_prove(
+        &self,
+        plugins: &WantedPlugins,
+        cli: &Cli,
+        prepared: &KongEnv,
+        environment: &Environment,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
+        progress(StepWord::Reloading);
+        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
+        let mut baseline = ReloadBaseline::down(log);
+        self.state_file.record_restart()?;
+        self.restart(cli, prepared, environment).await?;
+        progress(StepWord::Proving);
+        self.prove_reload(plugins, &mut baseline).await
+    }
+
+    /// Restores the files after a failure that came before the reload signal. They then match the
+    /// running Kong again, so a later reload changes nothing.
+    pub(super) async fn restore_files(&self, plan: &ChangePlan<'_>) {
+        let restored = match self
+            .write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)
+        {
+            Ok(()) => self.prepare(&plan.cli, &plan.environment).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = restored.and_then(|()| self.state_file.clear_pending_edit()) {
+            tracing::warn!(%failure, "the files could not be restored yet");
+        }
+    }
+
+    /// The edit that restores `before`. The state file's `pending` record has the plugin names that
+    /// the failed edit added and removed. Those are reverted too, unless that contradicts `before`.
+    fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
+        let mut change = self.change_for(before);
+        let pending = self.state_file.snapshot().pending.unwrap_or_default();
+        for name in pending.added {
+            if !change.add.contains(&name) {
+                change.remove.insert(name);
+            }
+        }
+        for name in pending.removed {
+            if !change.remove.contains(&name) {
+                change.add.insert(name);
+            }
+        }
+        change
+    }
+}

@@ -137,12 +137,14 @@ impl Entities for Kong {
 async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
     let mut body: Value = serde_json::from_str(&entity.body).ok()?;
     let default_workspace = "";
-    let schema = api
-        .schema(default_workspace, body["name"].as_str()?)
-        .await
-        .ok()??;
-    let dropped = fit(&schema, body.get_mut("config")?.as_object_mut()?);
-    (!dropped.is_empty()).then(|| Entity {
+    let Ok(Some(schema)) = api.schema(default_workspace, body["name"].as_str()?).await else {
+        return None;
+    };
+    let dropped_values = fit(&schema, body.get_mut("config")?.as_object_mut()?);
+    if dropped_values.is_empty() {
+        return None;
+    }
+    Some(Entity {
         body: body.to_string(),
         ..entity.clone()
     })

@@ -13,7 +13,7 @@ use kctl_shared::spec::{Failure, KongRole, LostPlane};
 
 use crate::Kong;
 
-/// See [`LostPlane::recent`].
+/// A data plane that has been silent for less than this counts as recently lost.
 const RECENT: Duration = Duration::from_secs(15 * 60);
 /// A report names at most this many data planes. Kong lists machines for two weeks after they are
 /// gone.
@@ -52,12 +52,13 @@ impl Kong {
                 .retain(|name| listed.contains(name));
         }
 
-        // Without `enabled_in_cluster`, the Admin API has failed, which is already reported.
-        if observation.facts.role != KongRole::ControlPlane
-            || observation.enabled_in_cluster.is_none()
-        {
-            return;
+        let has_admin_api_answered = observation.enabled_in_cluster.is_some();
+        if observation.facts.role == KongRole::ControlPlane && has_admin_api_answered {
+            observation.facts.lost_planes = self.list_lost_planes().await;
         }
+    }
+
+    async fn list_lost_planes(&self) -> Vec<LostPlane> {
         // An observation cannot fail, so after an error it names no data planes.
         let mut planes = self.data_planes().await.unwrap_or_default();
         planes.retain(|plane| !plane.is_connected() || plane.incompatible.is_some());
@@ -66,7 +67,7 @@ impl Kong {
         planes.truncate(MAX_REPORTED);
         planes.sort_by(|a, b| a.id.cmp(&b.id));
 
-        observation.facts.lost_planes = planes.into_iter().map(to_lost_plane).collect();
+        planes.into_iter().map(to_lost_plane).collect()
     }
 }
 

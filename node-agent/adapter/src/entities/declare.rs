@@ -143,7 +143,7 @@ impl Kong {
         let text = edited.as_ref().unwrap_or(&file.text);
         file_drift::check_only_edit_takes_effect(
             edit,
-            &self.patient_api()?,
+            &self.api_with_load_timeout()?,
             &file.place(),
             &file.text,
             text,
@@ -151,6 +151,35 @@ impl Kong {
         .await?;
         let text = edited.map_err(|reason| invalid(file.place(), reason))?;
         Ok(Some(text))
+    }
+
+    /// Makes Kong load `text`, which `edit` has made of `file`. Returns the entries of `edit` that
+    /// Kong rejects, by id. A rejection of any other entry is an error.
+    async fn post_edited_text(
+        &self,
+        file: &DeclarativeFile,
+        edit: &Edit,
+        text: &str,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let api = self
+            .entities_api()?
+            .with_extra_time(time_to_load(text.len() as u64));
+        self.entities.begin_rebuild();
+        let load_result = api.load_declarative(text).await;
+
+        let rejections = load_result.map_err(|failure| match failure.code {
+            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
+            _ => failure,
+        })?;
+        let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
+        if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
+            let reason = format!(
+                "Kong rejects another plugin configuration in it ({id}); \
+                 run `kong config parse` on it"
+            );
+            return Err(invalid(file.place(), reason));
+        }
+        Ok(rejections)
     }
 }
 
@@ -167,7 +196,7 @@ impl Configurations for Kong {
     }
 
     async fn read_entity(&self, id: &str) -> Option<serde_json::Value> {
-        self.patient_api().ok()?.entity(id).await.ok()?
+        self.api_with_load_timeout().ok()?.entity(id).await.ok()?
     }
 
     fn schema_of(&self, release: &Digest) -> Option<Schema> {
@@ -176,7 +205,7 @@ impl Configurations for Kong {
 
     /// A hash that changes with Kong's plugin configurations, and with its declarative file.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
-        let api = self.patient_api()?;
+        let api = self.api_with_load_timeout()?;
         if self.read_prepared_cached()?.home() == ConfigHome::Database {
             return api.configuration_digest().await;
         }
@@ -197,7 +226,7 @@ impl Configurations for Kong {
         &self,
         body: &serde_json::Value,
     ) -> Result<BTreeMap<String, String>, Failure> {
-        self.patient_api()?.validate(body).await
+        self.api_with_load_timeout()?.validate(body).await
     }
 
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
@@ -240,25 +269,7 @@ impl Configurations for Kong {
         };
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
-        let api = self
-            .entities_api()?
-            .with_extra_time(time_to_load(text.len() as u64));
-        self.entities.begin_rebuild();
-        let load_result = api.load_declarative(&text).await;
-
-        let rejections = load_result.map_err(|failure| match failure.code {
-            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
-            _ => failure,
-        })?;
-        let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
-        if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
-            let reason = format!(
-                "Kong rejects another plugin configuration in it ({id}); \
-                 run `kong config parse` on it"
-            );
-            return Err(invalid(file.place(), reason));
-        }
-
+        let rejections = self.post_edited_text(&file, edit, &text).await?;
         if !rejections.is_empty() {
             return Ok(rejections);
         }

@@ -86,11 +86,11 @@ impl Kong {
         }
 
         let managed_ids = self.managed_entries();
-        let foreign: Vec<&Entity> = entities
+        let users_entities: Vec<&Entity> = entities
             .iter()
             .filter(|entity| !managed_ids.contains(&entity.id))
             .collect();
-        if foreign.is_empty()
+        if users_entities.is_empty()
             && let Some(file) = self.declarative_file_path(prepared)
         {
             let message = format!(
@@ -101,17 +101,6 @@ impl Kong {
             return Failure::new(Code::DECLARED_IN_FILE, message);
         }
 
-        let mut uses: Vec<String> = foreign
-            .iter()
-            .take(MAX_NAMED)
-            .map(|entity| match entity.target.as_str() {
-                "" => "global".to_owned(),
-                target => target.to_owned(),
-            })
-            .collect();
-        if foreign.len() > MAX_NAMED {
-            uses.push(format!("and {} more", foreign.len() - MAX_NAMED));
-        }
         let (place, advice) = match self.read_declared_plugins(prepared) {
             Ok(Some(declared)) => (
                 declared.place,
@@ -125,7 +114,7 @@ impl Kong {
         };
         let message = format!(
             "{place} still configures {plugin} ({}): {advice}",
-            uses.join("; ")
+            describe_targets(&users_entities)
         );
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
@@ -147,28 +136,9 @@ impl Kong {
         if planes.is_empty() {
             return Ok(Vec::new());
         }
-        let waiting_error = |what: &str| {
-            let message = format!(
-                "waiting up to {} s until the data planes have the configuration {what}",
-                push_time.as_secs()
-            );
-            Err(Failure::new(Code::DATA_PLANE_BEHIND, message))
-        };
-
-        // While entities exist, record what the data planes run. That identifies the late ones
-        // after the deletion.
         if !entities.is_empty() {
-            // Wait for a recent write to arrive, or the recorded hashes could be from before the
-            // plugin was configured. The deletion would bring the same hashes back, and every data
-            // plane would seem to be late.
-            if entities
-                .iter()
-                .any(|entity| age(entity).is_some_and(|age| age < push_time))
-            {
-                return waiting_error(&format!("of {plugin} that was just written"));
-            }
-            self.record_data_planes().await?;
-            self.entities.detach_watches().record_in_use(plugin);
+            self.record_planes_before_deletion(plugin, entities, push_time)
+                .await?;
             return Ok(Vec::new());
         }
 
@@ -176,10 +146,55 @@ impl Kong {
         // counts as late.
         let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
-            return waiting_error(&format!("without {plugin}"));
+            return Err(push_pending_failure(push_time, &format!("without {plugin}")));
         }
         self.find_late_data_planes().await
     }
+
+    /// Records the hash of each data plane's configuration. A data plane that still has this hash
+    /// after the deletion is late.
+    async fn record_planes_before_deletion(
+        &self,
+        plugin: &PluginName,
+        entities: &[Entity],
+        push_time: Duration,
+    ) -> Result<(), Failure> {
+        // Wait for a recent write to arrive, or the recorded hashes could be from before the plugin
+        // was configured. The deletion would bring the same hashes back, and every data plane would
+        // seem to be late.
+        let has_recent_write = entities.iter().filter_map(age).any(|age| age < push_time);
+        if has_recent_write {
+            let which = format!("of {plugin} that was just written");
+            return Err(push_pending_failure(push_time, &which));
+        }
+        self.record_data_planes().await?;
+        self.entities.detach_watches().record_in_use(plugin);
+        Ok(())
+    }
+}
+
+/// Lists what the first few entities apply to, for a message.
+fn describe_targets(entities: &[&Entity]) -> String {
+    let mut targets: Vec<String> = entities
+        .iter()
+        .take(MAX_NAMED)
+        .map(|entity| match entity.target.as_str() {
+            "" => "global".to_owned(),
+            target => target.to_owned(),
+        })
+        .collect();
+    if entities.len() > MAX_NAMED {
+        targets.push(format!("and {} more", entities.len() - MAX_NAMED));
+    }
+    targets.join("; ")
+}
+
+fn push_pending_failure(push_time: Duration, which_configuration: &str) -> Failure {
+    let message = format!(
+        "waiting up to {} s until the data planes have the configuration {which_configuration}",
+        push_time.as_secs()
+    );
+    Failure::new(Code::DATA_PLANE_BEHIND, message)
 }
 
 /// For how long Kong has had this version of the entity.

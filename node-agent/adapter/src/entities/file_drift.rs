@@ -52,17 +52,21 @@ impl Kong {
 
         let api = api.with_extra_time(time_to_load(declared.text.len() as u64));
         let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
-        losses.retain(|difference| {
-            let is_removed = removed
-                .iter()
-                .any(|name| Some(name.as_str()) == difference.plugin.as_deref());
-            matches!(
-                difference.kind,
-                DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
-            ) && !is_removed
-        });
+        losses.retain(|difference| is_unintended_loss(difference, removed));
         ensure_no_differences(&declared.place, &losses)
     }
+}
+
+/// Whether loading the file would drop or change an entity that is not of a `removed` plugin.
+fn is_unintended_loss(difference: &Difference, removed: &BTreeSet<PluginName>) -> bool {
+    let plugin = difference.plugin.as_deref();
+    if removed.iter().any(|name| Some(name.as_str()) == plugin) {
+        return false;
+    }
+    matches!(
+        difference.kind,
+        DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
+    )
 }
 
 /// Checks that loading `edited`, which `edit` made of `former`, changes only what `edit` names.

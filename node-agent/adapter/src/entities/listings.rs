@@ -29,7 +29,7 @@ const LOADED_BYTES_PER_SECOND: u64 = 10_000;
 impl Kong {
     /// A client that has time for Kong to load the declarative file. Any request may reach the
     /// worker that is busy with that.
-    pub(super) fn patient_api(&self) -> Result<AdminApi, Failure> {
+    pub(super) fn api_with_load_timeout(&self) -> Result<AdminApi, Failure> {
         let file = self.declarative_file_path(&*self.read_prepared_cached()?);
         let bytes = file
             .and_then(|path| fs::metadata(path).ok())
@@ -109,7 +109,7 @@ impl Kong {
         &self,
         needs: &RequiredData,
     ) -> Result<KongSnapshot, Failure> {
-        let api = self.patient_api()?;
+        let api = self.api_with_load_timeout()?;
         let Some(version) = self.read_loaded_version(&api).await? else {
             return api.configuration(needs).await;
         };

@@ -1,8 +1,9 @@
 //! Waits until Kong's workers use a declarative configuration that Kong has just accepted.
 //!
-//! Kong answers `POST /config` first. Then each worker rebuilds its router and its plugins, which
-//! takes longer with more routes. No API tells when that is over. But a worker computes without a
-//! pause while it rebuilds. So if a worker sleeps after the event, its rebuild is over.
+//! Kong answers `POST /config` first, and announces the configuration to its workers with an event.
+//! Then each worker rebuilds its router and its plugins, which takes longer with more routes. No API
+//! tells when that is over. But a worker computes without a pause while it rebuilds. So if a worker
+//! sleeps after the event, its rebuild is over.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use crate::Kong;
 
 /// A worker that has sent many events pauses this long before the next one.
 const EVENT_THROTTLE: Duration = Duration::from_millis(50);
-/// Workers may sleep while the event is on its way. It has three stations: the worker that took
-/// the request, the event broker, and all workers.
-const STATIONS: usize = 3;
+/// The event passes the worker that took the request, then Kong's event broker, then all workers.
+/// A worker may sleep before the event reaches it, so the agent waits for one sleep per hop.
+const EVENT_HOPS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Traffic may never let a worker sleep. The wait then ends after this time, plus the slowest load
@@ -45,19 +46,23 @@ impl Kong {
         let earliest_event = sleep(EVENT_THROTTLE);
         if let Some(tree) = ProcessTree::of(self.prefix()) {
             let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
-            // A worker also sleeps while it waits for a vault, for DNS, or for a plugin's peer.
-            // Kong needs DNS for the `targets` of upstreams.
-            let may_use_network = text.contains("{vault://")
-                || text.contains("targets")
-                || self.may_have_configure_handler();
+            let may_use_network = self.may_rebuild_use_network(text);
             earliest_event.await;
             wait_until_idle(&tree, limit).await;
+            // A worker also sleeps while it waits for the network, so allow it more time.
             if may_use_network {
                 sleep(Duration::from_millis(REBUILD_MARGIN_MS)).await;
                 wait_until_idle(&tree, limit).await;
             }
         }
         self.entities.end_rebuild();
+    }
+
+    fn may_rebuild_use_network(&self, text: &str) -> bool {
+        let may_ask_vault = text.contains("{vault://");
+        // Kong resolves the `targets` of upstreams.
+        let may_ask_dns = text.contains("targets");
+        may_ask_vault || may_ask_dns || self.may_have_configure_handler()
     }
 
     /// Kong calls each plugin's `configure` before it uses the rebuilt plugins. Returns `true` when
@@ -79,12 +84,12 @@ impl Kong {
 }
 
 async fn wait_until_idle(tree: &ProcessTree, limit: Duration) {
-    let all_stations = async {
-        for _ in 0..STATIONS {
+    let all_hops = async {
+        for _ in 0..EVENT_HOPS {
             wait_until_each_has_slept(tree.serving().collect()).await;
         }
     };
-    if timeout(limit, all_stations).await.is_err() {
+    if timeout(limit, all_hops).await.is_err() {
         tracing::warn!(
             ?limit,
             "a worker is still busy, and may not serve the configurations yet"

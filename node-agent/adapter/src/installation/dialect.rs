@@ -124,7 +124,7 @@ impl Kong {
             };
             *self.installation.version_answer() = Some(VersionAnswer {
                 installation,
-                // Not valid yet; see the end of this function.
+                // Without a stamp, `detect_version` does not reuse this incomplete answer.
                 stamp: None,
                 dialect,
                 distribution: None,

@@ -16,46 +16,27 @@
 //! agent reports to the control plane.
 
 mod apis;
+mod warnings;
 
 use std::collections::BTreeSet;
 
 use kctl_agent_core::gateway::KongObservation;
-use kctl_conf_editor::dialect::{Dialect, KongVersion, PreflightSupport};
+use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve;
-use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, start_command, supervised};
+use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, supervised};
 use kctl_kong::scratch::memory;
-use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Architecture, Failure, KongState, PostedConfig};
 
+use self::warnings::list_limitations;
 use crate::Kong;
 
 /// Each reload starts a new *set* of workers, while the old ones finish their requests. A change
 /// needs memory for its own set, and for that of its rollback.
 const WORKER_SETS_PER_CHANGE: u64 = 2;
-
-/// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
-fn limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
-    let version = dialect.version;
-    let mut limitations = Vec::new();
-    if restarts {
-        let message = format!(
-            "Kong {version} restarts for every change of its plugins, which cuts off its requests"
-        );
-        limitations.push(Failure::new(Code::APPLIED_BY_RESTART, message));
-    }
-    if dialect.preflight_support == PreflightSupport::None {
-        let message = format!(
-            "Kong {version} cannot test a list of plugins in advance: a list that does not load \
-             fails at the restart and is rolled back"
-        );
-        limitations.push(Failure::new(Code::NO_PREFLIGHT, message));
-    }
-    limitations
-}
 
 /// Counts the worker sets that earlier reloads have left, and checks whether they take the memory
 /// that another reload needs.
@@ -77,10 +58,14 @@ fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut
     }
 }
 
-/// Whether Kong has an Admin API, but its loaded plugins are unknown. Its running version then
-/// stays unknown too, instead of being inferred.
-fn has_admin_api_failed(observation: &KongObservation) -> bool {
-    observation.facts.has_admin_api && observation.loaded.is_none()
+/// What came of asking the running Kong about itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Inquiry {
+    /// Kong is down or suspended, or its settings cannot be read.
+    NotAsked,
+    AdminApiFailed,
+    /// Kong's loaded plugins are known, or it has no Admin API to ask.
+    Completed,
 }
 
 impl Kong {
@@ -104,25 +89,9 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         self.observe_processes(tree.as_ref(), &mut observation);
 
-        let mut may_infer_version = false;
-        match self.read_prepared() {
-            Ok(prepared) => {
-                self.observe_prepared(&prepared, &mut observation);
-                // A Kong that is down or suspended does not answer, and waiting would block the
-                // agent.
-                if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
-                    self.observe_running(&prepared, tree, &mut observation)
-                        .await;
-                    may_infer_version = !has_admin_api_failed(&observation);
-                } else {
-                    // Only a running Kong can tell that its database is back, so drop any outage.
-                    self.runtime.database_outage().end();
-                }
-            }
-            Err(failure) => {
-                observation.trouble.get_or_insert(failure);
-            }
-        }
+        let inquiry = self
+            .observe_prepared_and_running(tree.as_ref(), &mut observation)
+            .await;
 
         if tree.is_some()
             && let Some(names) = &observation.prepared_plugins
@@ -137,12 +106,8 @@ impl Kong {
 
         self.add_warnings(&mut observation);
 
-        // A Kong that was starting may have forked its workers during the requests above. The agent
-        // remembers the running version together with these workers, so read the processes again.
-        let tree = match tree {
-            Some(tree) if !tree.is_settled() => ProcessTree::of(self.prefix()).or(Some(tree)),
-            tree => tree,
-        };
+        let tree = tree.map(|tree| self.reread_if_unsettled(tree));
+        let may_infer_version = inquiry == Inquiry::Completed;
         self.observe_upgrade(
             tree.as_ref(),
             installed_version,
@@ -153,11 +118,49 @@ impl Kong {
         observation
     }
 
+    /// Reads the prepared configuration, and asks the running Kong at the addresses in it.
+    async fn observe_prepared_and_running(
+        &self,
+        tree: Option<&ProcessTree>,
+        observation: &mut KongObservation,
+    ) -> Inquiry {
+        let prepared = match self.read_prepared() {
+            Ok(prepared) => prepared,
+            Err(failure) => {
+                observation.trouble.get_or_insert(failure);
+                return Inquiry::NotAsked;
+            }
+        };
+        self.observe_prepared(&prepared, observation);
+
+        // A Kong that is down or suspended does not answer, and waiting would block the agent.
+        let Some(tree) = tree.filter(|tree| !tree.stopped) else {
+            // Only a running Kong can tell that its database is back, so drop any outage.
+            self.runtime.database_outage().end();
+            return Inquiry::NotAsked;
+        };
+        self.observe_running(&prepared, tree, observation).await;
+        if observation.facts.has_admin_api && observation.loaded.is_none() {
+            Inquiry::AdminApiFailed
+        } else {
+            Inquiry::Completed
+        }
+    }
+
+    /// A Kong that was starting may have forked its workers since `tree` was read. The agent
+    /// remembers the running version together with these workers, so it needs the current ones.
+    fn reread_if_unsettled(&self, tree: ProcessTree) -> ProcessTree {
+        if tree.is_settled() {
+            return tree;
+        }
+        ProcessTree::of(self.prefix()).unwrap_or(tree)
+    }
+
     /// Records the installed Kong's dialect and libraries. Returns its version, if it is known.
     async fn observe_installation(&self, observation: &mut KongObservation) -> Option<KongVersion> {
         let version = match self.detect_version().await {
             Ok(dialect) => {
-                observation.warnings = limitations(&dialect, self.must_restart());
+                observation.warnings = list_limitations(&dialect, self.must_restart());
                 observation.dialect = dialect;
                 Some(observation.dialect.version)
             }
@@ -241,20 +244,6 @@ impl Kong {
         observation.found_servers = self.find_users_servers(prepared, tree).await;
     }
 
-    /// Adds the warnings that earlier changes and preflights have left.
-    fn add_warnings(&self, observation: &mut KongObservation) {
-        let warnings = &mut observation.warnings;
-        if let Some(names) = &observation.conf_plugins {
-            warnings.extend(self.hidden_variables_warning(names));
-        }
-        if observation.facts.state != KongState::Down {
-            // Kong has started, so the reason why it could not is out of date.
-            self.notices.set_start_obstacle(None);
-            warnings.extend(self.unfinished_migrations());
-        }
-        warnings.extend(self.notices.warnings());
-    }
-
     /// Describes for users where the `prepared` list of plugins is set. `in_file` is the list that
     /// kong.conf gives, which is Kong's default unless `file_sets_it`.
     ///
@@ -280,54 +269,6 @@ impl Kong {
         } else {
             "Kong's default".into()
         }
-    }
-
-    /// Records whether to warn that Kong's start command is not visible. Only the first change on a
-    /// node warns.
-    pub(crate) fn record_start_visibility(
-        &self,
-        is_first_change: bool,
-        tree: Option<&ProcessTree>,
-    ) {
-        self.notices
-            .set_start_unseen(is_first_change && !start_command::is_visible(self.prefix(), tree));
-    }
-
-    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. The agent
-    /// cannot rule that out, because a variable with the same list as kong.conf leaves no trace.
-    fn hidden_variables_warning(&self, names: &[String]) -> Option<Failure> {
-        // In a container, kctl starts Kong itself and so knows all its variables.
-        if supervised::is_supervised() {
-            return None;
-        }
-
-        let (code, reason) = if self.installation.environment().is_hidden() {
-            (
-                Code::START_ENVIRONMENT_HIDDEN,
-                "Kong takes settings from variables that the agent cannot see; \
-                 if KONG_PLUGINS is one of them",
-            )
-        } else if self.notices.is_start_unseen() {
-            (
-                Code::START_UNSEEN,
-                "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",
-            )
-        } else {
-            return None;
-        };
-        // Many plugins arrive in several batches, so a long list may soon be incomplete.
-        let advice = if names.iter().filter(|name| *name != "bundled").count() > MAX_NAMED {
-            format!(
-                "give it the value of `plugins` in {}",
-                self.config.conf.display()
-            )
-        } else {
-            format!("set KONG_PLUGINS={}", names.join(","))
-        };
-        Some(Failure::new(
-            code,
-            format!("{reason}, {advice} before Kong's next start, or unset it"),
-        ))
     }
 
     /// Records what the next reload would load, and the node's role and database.

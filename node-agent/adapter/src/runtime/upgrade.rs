@@ -14,7 +14,7 @@ use kctl_agent_core::gateway::{KongObservation, Preflight};
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
 use kctl_kong::installation::{self, resolve};
-use kctl_kong::process::{self, ProcessTree, start_environment};
+use kctl_kong::process::{self, ProcessId, ProcessTree, start_environment};
 use kctl_kong::scratch::preflight::PreflightRunner;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -36,7 +36,7 @@ const VERSION_PAUSE_WITHOUT_ROCKS: Duration = Duration::from_secs(30);
 
 /// The last test, and when to repeat it.
 struct LastTest {
-    /// See [`Kong::hash_start_inputs`].
+    /// A hash of the files that were tested.
     inputs: u64,
     ended_at: Instant,
     pause: Duration,
@@ -60,8 +60,12 @@ fn without_lua_roots(failure: Failure) -> Failure {
     }
 }
 
-/// Shortens a word that is the path of a plugin's file, or of a file in a link directory
-/// (`gen/N/`).
+/// Shortens a word that is the path of a plugin's file, and keeps a quote before it:
+///
+/// ```text
+/// '/opt/lua/kong/plugins/a/handler.lua'  ->  'kong/plugins/a/handler.lua'
+/// /var/lib/kctl/gen/7/resty/jwt.lua      ->  resty/jwt.lua
+/// ```
 fn strip_lua_root(word: &str) -> String {
     let path = if let Some(at) = word.find("/kong/plugins/") {
         &word[at + 1..]
@@ -74,6 +78,10 @@ fn strip_lua_root(word: &str) -> String {
     };
     let quote = if word.starts_with('\'') { "'" } else { "" };
     format!("{quote}{path}")
+}
+
+fn find_oldest_worker(tree: &ProcessTree) -> Option<ProcessId> {
+    tree.serving().min_by_key(|worker| worker.started)
 }
 
 impl Kong {
@@ -94,15 +102,11 @@ impl Kong {
         };
 
         // Find the running version: from the Admin API, or else from the age of the processes.
-        let worker = tree
-            .serving()
-            .min_by_key(|worker| worker.started)
-            .unwrap_or(tree.master);
         let reported_version = KongVersion::parse(&observation.facts.version).ok();
         let running =
             reported_version.or_else(|| self.infer_running_version(state.last_seen, tree, on_disk));
         state.last_seen = Some(SeenProcess {
-            id: worker,
+            id: find_oldest_worker(tree).unwrap_or(tree.master),
             version: running,
         });
         if reported_version.is_none() && may_infer_version {
@@ -111,16 +115,11 @@ impl Kong {
 
         // An unknown running version counts as different, so that the Kong on the disk is tested.
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
-        // Discard the verdict if the disk now has another version than the tested one.
-        let previous_target = state.upgrade.map(|upgrade| upgrade.on_disk);
-        let target = upgrade.map(|upgrade| upgrade.on_disk);
-        if previous_target != target {
-            state.verdict = None;
+        state.set_upgrade(upgrade);
+        if let Some(upgrade) = upgrade {
+            let warning = upgrade.warning(state.verdict.as_ref());
+            observation.warnings.extend(warning);
         }
-        state.upgrade = upgrade;
-        observation
-            .warnings
-            .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
     }
 
     /// Infers the version of a running Kong that does not report it. `None` if it is unknown.
@@ -171,10 +170,12 @@ impl Kong {
     /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not
     /// count.
     async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
-        let (on_disk, last_verdict) = {
+        let (upgrade, last_verdict) = {
             let state = self.runtime.upgrade();
-            (state.upgrade?.on_disk, state.verdict.clone())
+            (state.upgrade, state.verdict.clone())
         };
+        // Without an upgrade, there is nothing to test.
+        let on_disk = upgrade?.on_disk;
 
         // Changed files are tested at once, and the same files again after growing pauses.
         let inputs = self.hash_start_inputs();
@@ -195,13 +196,7 @@ impl Kong {
             return None;
         }
 
-        let mut state = self.runtime.upgrade();
-        if state
-            .upgrade
-            .is_some_and(|upgrade| upgrade.on_disk == on_disk)
-        {
-            state.verdict = Some(verdict);
-        }
+        self.runtime.upgrade().record_verdict(on_disk, verdict);
         Some(LastTest {
             inputs,
             ended_at: Instant::now(),
@@ -271,14 +266,15 @@ impl Kong {
         // about errors in `init_worker`.
         let checked = runner.requiring_boot().test_conf(&conf.text).await?;
         // A warning means that a part of the test was skipped, which must not count as a success.
-        checked.into_warning().map_or(Ok(()), Err)
+        match checked.into_warning() {
+            Some(warning) => Err(warning),
+            None => Ok(()),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kctl_kong::process::ProcessId;
-
     use kctl_host::rights::Rights;
     use kctl_kong::process::Worker;
 

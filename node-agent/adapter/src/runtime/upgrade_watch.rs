@@ -45,6 +45,26 @@ pub(super) struct UpgradeWatch {
 }
 
 impl UpgradeWatch {
+    /// Discards the verdict if the disk now has another version than the tested one.
+    pub fn set_upgrade(&mut self, upgrade: Option<Upgrade>) {
+        let previous_target = self.target();
+        self.upgrade = upgrade;
+        if self.target() != previous_target {
+            self.verdict = None;
+        }
+    }
+
+    /// Keeps the verdict, unless the disk has got another version during the test.
+    pub fn record_verdict(&mut self, tested_version: KongVersion, verdict: Result<(), Failure>) {
+        if self.target() == Some(tested_version) {
+            self.verdict = Some(verdict);
+        }
+    }
+
+    fn target(&self) -> Option<KongVersion> {
+        self.upgrade.map(|upgrade| upgrade.on_disk)
+    }
+
     /// Rewords the error that a reload would change other settings, if an upgrade of Kong is the
     /// cause. The original message advises a reload, which would switch to the new version.
     pub fn explain(&self, failure: Failure) -> Failure {

@@ -53,16 +53,16 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> BTreeMap<PluginName, FoundServer> {
-        let mut last = self.runtime.found_servers().await;
+        let mut last_search = self.runtime.found_servers().await;
         let worker_pids: Vec<i32> = tree.serving().map(|worker| worker.pid).collect();
-        if last.worker_pids != worker_pids {
-            *last = FoundServers {
+        if last_search.worker_pids != worker_pids {
+            *last_search = FoundServers {
                 worker_pids,
                 ..FoundServers::default()
             };
         }
-        if last.searched_at.is_some_and(|at| at.elapsed() < INTERVAL) {
-            return last.servers.clone();
+        if last_search.searched_at.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return last_search.servers.clone();
         }
 
         let listed = prepared.plugins().unwrap_or_default();
@@ -70,18 +70,18 @@ impl Kong {
             let Some(plugin) = find_users_plugin(&server, &listed) else {
                 continue;
             };
-            let priority = match last.priorities.get(&plugin) {
+            let priority = match last_search.priorities.get(&plugin) {
                 Some(priority) => *priority,
                 None => self.find_priority(&server, &plugin, prepared, tree).await,
             };
-            let found = self
+            let report = self
                 .describe_server(&server, &plugin, priority, prepared.role())
                 .await;
-            last.priorities.insert(plugin.clone(), priority);
-            last.servers.insert(plugin, found);
+            last_search.priorities.insert(plugin.clone(), priority);
+            last_search.servers.insert(plugin, report);
         }
-        last.searched_at = Some(Instant::now());
-        last.servers.clone()
+        last_search.searched_at = Some(Instant::now());
+        last_search.servers.clone()
     }
 
     /// Asks the Admin API. Without an answer, runs the server's *query command*, with which Kong
@@ -126,28 +126,28 @@ impl Kong {
         priority: Priority,
         role: KongRole,
     ) -> FoundServer {
-        let mut found = FoundServer::default();
+        let mut report = FoundServer::default();
         if let Priority::Known(number) | Priority::Likely(number) = priority {
-            found.priority = Some(number);
+            report.priority = Some(number);
         }
         if let Priority::Likely(number) = priority {
-            found.warnings.push(format!(
+            report.warnings.push(format!(
                 "kctl cannot read Kong's variables; without them, {plugin} has the priority {number}"
             ));
         }
         // In Kong's hybrid mode, a control plane runs no server.
         if role != KongRole::ControlPlane {
-            self.describe_process(server, plugin, &mut found).await;
+            self.describe_process(server, plugin, &mut report).await;
         }
-        found
+        report
     }
 
-    /// Adds the server's arguments to `found`, and warnings about its directory and variables.
+    /// Adds the server's arguments to `report`, and warnings about its directory and variables.
     async fn describe_process(
         &self,
         server: &PluginServer,
         plugin: &PluginName,
-        found: &mut FoundServer,
+        report: &mut FoundServer,
     ) {
         let process = find_listener(&self.working_dir().join(&server.socket)).await;
         let directory = process
@@ -156,7 +156,7 @@ impl Kong {
             .unwrap_or_else(|| self.working_dir());
         // A server in `/` is unlikely to depend on its directory: daemons start there by default.
         if directory != Path::new("/") {
-            found.warnings.push(format!(
+            report.warnings.push(format!(
                 "the new server does not run in {}, where the present one may read files",
                 directory.display()
             ));
@@ -167,12 +167,12 @@ impl Kong {
             let reported_args = arguments::mask_secrets(&real_args);
             // A takeover cannot reuse the reported arguments if a secret is missing from them.
             let is_any_masked = reported_args != real_args;
-            found.has_all_args = !is_any_masked;
-            found.args = reported_args;
+            report.has_all_args = !is_any_masked;
+            report.args = reported_args;
         }
 
         if let Some(process) = &process {
-            found
+            report
                 .warnings
                 .extend(self.describe_lost_variables(process, plugin));
         }

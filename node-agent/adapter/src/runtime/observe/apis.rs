@@ -67,9 +67,9 @@ impl Kong {
         self.observe_loaded_plugins(prepared, root, observation);
 
         // A certificate may be why the Status API did not answer.
+        let has_known_cause = observation.trouble.is_some() || gave_up;
         if readiness.is_none()
-            && observation.trouble.is_none()
-            && !gave_up
+            && !has_known_cause
             && let Some(api) = self.status_api(prepared)
         {
             observation.trouble = api.check_certificates().await.err();
@@ -165,7 +165,8 @@ impl Kong {
                 names.extend(proof.wanted.listed.keys().map(ToString::to_string));
             }
             // Without a proof, trust the prepared list only if the workers started with it.
-            None => check_workers_loaded(prepared, &tree).ok()?,
+            None if check_workers_loaded(prepared, &tree).is_ok() => {}
+            None => return None,
         }
         // The plugins' versions stay unknown.
         Some(names.into_iter().map(|name| (name, None)).collect())

@@ -34,8 +34,12 @@ pub(super) fn split_command(command: &str, plugin: &PluginName) -> Option<Vec<St
     (runs_plugin && !needs_shell).then_some(words)
 }
 
-/// Drops the program and the directory of its socket. Relative paths get `directory` before them,
-/// because kctl's server runs elsewhere.
+/// Drops the program, and the flag `-kong-prefix` with the directory of its socket. Relative paths
+/// get `directory` before them, because kctl's server runs elsewhere. In `/opt`:
+///
+/// ```text
+/// gate -kong-prefix /tmp -rules=rules.json  ->  -rules=/opt/rules.json
+/// ```
 pub(super) fn make_portable(command: &[String], directory: &Path) -> Vec<String> {
     let mut args = Vec::new();
     let mut words = command.iter().skip(1);
@@ -50,17 +54,23 @@ pub(super) fn make_portable(command: &[String], directory: &Path) -> Vec<String>
             continue;
         }
         let path = directory.join(value);
-        // A plain word may equal a file's name by chance, so a path needs a dot or a slash. With a
-        // slash, the file itself need not exist yet.
-        let is_path = (value.contains('.') && path.exists())
-            || (value.contains('/') && path.parent().is_some_and(Path::is_dir));
-        if is_path {
+        if is_likely_path(value, &path) {
             args.push(format!("{flag}{}", path.display()));
         } else {
             args.push(word.clone());
         }
     }
     args
+}
+
+/// Whether the argument `value`, which would lead to `path`, is meant as a path. A plain word may
+/// equal a file's name by chance, so a path needs a dot or a slash.
+fn is_likely_path(value: &str, path: &Path) -> bool {
+    if value.contains('.') && path.exists() {
+        return true;
+    }
+    // With a slash, the file itself need not exist yet.
+    value.contains('/') && path.parent().is_some_and(Path::is_dir)
 }
 
 /// Replaces each value that may be a secret, because every viewer can read a node's status.

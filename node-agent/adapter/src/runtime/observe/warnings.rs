@@ -1,0 +1,96 @@
+//! Words the warnings in a node's status that need no request to Kong: what its version cannot do,
+//! what earlier changes have found, and what may override kong.conf at its next start.
+
+use kctl_agent_core::gateway::KongObservation;
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_kong::process::{ProcessTree, start_command, supervised};
+use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongState};
+
+use crate::Kong;
+
+/// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
+pub(super) fn list_limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
+    let version = dialect.version;
+    let mut limitations = Vec::new();
+    if restarts {
+        let message = format!(
+            "Kong {version} restarts for every change of its plugins, which cuts off its requests"
+        );
+        limitations.push(Failure::new(Code::APPLIED_BY_RESTART, message));
+    }
+    if dialect.preflight_support == PreflightSupport::None {
+        let message = format!(
+            "Kong {version} cannot test a list of plugins in advance: a list that does not load \
+             fails at the restart and is rolled back"
+        );
+        limitations.push(Failure::new(Code::NO_PREFLIGHT, message));
+    }
+    limitations
+}
+
+impl Kong {
+    /// Adds the warnings that earlier changes and preflights have left.
+    pub(super) fn add_warnings(&self, observation: &mut KongObservation) {
+        let warnings = &mut observation.warnings;
+        if let Some(names) = &observation.conf_plugins {
+            warnings.extend(self.hidden_variables_warning(names));
+        }
+        if observation.facts.state != KongState::Down {
+            // Kong has started, so the reason why it could not is out of date.
+            self.notices.set_start_obstacle(None);
+            warnings.extend(self.unfinished_migrations());
+        }
+        warnings.extend(self.notices.warnings());
+    }
+
+    /// Records whether to warn that Kong's start command is not visible. Only the first change on a
+    /// node warns.
+    pub(crate) fn record_start_visibility(
+        &self,
+        is_first_change: bool,
+        tree: Option<&ProcessTree>,
+    ) {
+        self.notices
+            .set_start_unseen(is_first_change && !start_command::is_visible(self.prefix(), tree));
+    }
+
+    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. The agent
+    /// cannot rule that out, because a variable with the same list as kong.conf leaves no trace.
+    fn hidden_variables_warning(&self, names: &[String]) -> Option<Failure> {
+        // In a container, kctl starts Kong itself and so knows all its variables.
+        if supervised::is_supervised() {
+            return None;
+        }
+
+        let (code, reason) = if self.installation.environment().is_hidden() {
+            (
+                Code::START_ENVIRONMENT_HIDDEN,
+                "Kong takes settings from variables that the agent cannot see; \
+                 if KONG_PLUGINS is one of them",
+            )
+        } else if self.notices.is_start_unseen() {
+            (
+                Code::START_UNSEEN,
+                "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",
+            )
+        } else {
+            return None;
+        };
+        // Do not print a long list: many plugins are installed in several batches, so it may soon be
+        // out of date.
+        let advice = if names.iter().filter(|name| *name != "bundled").count() > MAX_NAMED {
+            format!(
+                "give it the value of `plugins` in {}",
+                self.config.conf.display()
+            )
+        } else {
+            format!("set KONG_PLUGINS={}", names.join(","))
+        };
+        Some(Failure::new(
+            code,
+            format!("{reason}, {advice} before Kong's next start, or unset it"),
+        ))
+    }
+}

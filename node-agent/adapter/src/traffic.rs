@@ -75,40 +75,16 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
-        let mut inputs =
+        let inputs =
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
-        // Crashes of the workers that the last reload replaced say nothing about the present ones.
-        let has_new_crash = sample
-            .crashes
-            .iter()
-            .any(|crash| !sample.predecessors.contains(&crash.pid));
-        if has_new_crash {
+        if has_crash_of_present_worker(&sample) {
             sampler.crashed_at = Some(Instant::now());
         }
 
         let mut readings = self.traffic.gauges();
-        if !sample.crashes.is_empty() {
-            readings.on_worker_died();
-        }
-        readings.drain_into(&mut sample);
-        inputs.counted = readings.take_requests();
-        inputs.scrape = readings.scrape.take();
-        // The witness asks the operating system whether a silent access log should have lines.
-        let witness = witness::System {
-            master,
-            log: sampler.access_log.as_ref(),
-        };
-        // This adds requests and responses to the sample, and returns what to ask Kong's APIs for
-        // until the next one.
-        readings.demand = sampler.sources.combine(
-            inputs,
-            &*self.traffic.routes(),
-            &witness,
-            &mut sample,
-            Timestamp::now(),
-        );
+        self.add_requests_and_responses(sampler, &mut readings, inputs, master, &mut sample);
 
         // A Kong that serves no clients has no requests, so its count of zero is complete.
         sample.is_counted |= !has_proxy(&prepared);
@@ -147,6 +123,37 @@ impl Traffic for Kong {
 }
 
 impl Kong {
+    /// Combines `inputs`, which come from the logs, with the readings of Kong's APIs.
+    fn add_requests_and_responses(
+        &self,
+        sampler: &mut Sampler,
+        readings: &mut gauges::Readings,
+        mut inputs: sources::Inputs,
+        master: i32,
+        sample: &mut TrafficSample,
+    ) {
+        if !sample.crashes.is_empty() {
+            readings.on_worker_died();
+        }
+        readings.drain_into(sample);
+        inputs.counted = readings.take_requests();
+        inputs.scrape = readings.scrape.take();
+        // The witness asks the operating system whether a silent access log should have lines.
+        let witness = witness::System {
+            master,
+            log: sampler.access_log.as_ref(),
+        };
+        // This adds requests and responses to the sample, and returns what to ask Kong's APIs for
+        // until the next one.
+        readings.demand = sampler.sources.combine(
+            inputs,
+            &*self.traffic.routes(),
+            &witness,
+            sample,
+            Timestamp::now(),
+        );
+    }
+
     /// Sets the sampler up again if the serving workers have changed.
     fn follow_workers(&self, sampler: &mut Sampler, prepared: &KongEnv, tree: &ProcessTree) {
         let current = WorkerSet {
@@ -158,10 +165,11 @@ impl Kong {
             return;
         }
 
+        let previous_workers = previous.map(|set| set.workers.as_slice()).unwrap_or_default();
         let new_workers = current
             .workers
             .iter()
-            .filter(|worker| previous.is_none_or(|set| !set.workers.contains(worker)))
+            .filter(|worker| !previous_workers.contains(worker))
             .count();
         self.traffic.gauges().on_workers_changed(
             tree.master,
@@ -198,6 +206,14 @@ impl Kong {
             .filter_map(process::private_memory)
             .sum();
     }
+}
+
+/// Ignores the workers that the last reload replaced, whose crashes say nothing about the new ones.
+fn has_crash_of_present_worker(sample: &TrafficSample) -> bool {
+    sample
+        .crashes
+        .iter()
+        .any(|crash| !sample.predecessors.contains(&crash.pid))
 }
 
 // Each method calls the inherent method of the same name; none is recursive.

@@ -1,27 +1,30 @@
 //! Asks Kong's APIs for what its logs lack: the requests in flight, the number of requests, and the
 //! counters of the `prometheus` plugin.
 //!
-//! A *reading* is one request for `/status`. nginx's figures include requests that are not from
-//! clients: the agent's, and one that each worker keeps open to Kong's event broker. So the lowest
-//! number in flight so far is taken as the *idle level*, and subtracted. The time that a reading
-//! takes is reported too, because it shows workers that hang.
+//! A *reading* is one request for `/status`. nginx's figures there include requests that are not
+//! from clients, which `client_requests.rs` subtracts. The time that a reading takes is reported
+//! too, because it shows workers that hang.
 //!
 //! A *scrape* is one request for `/metrics`, made only if the access log lacks something. Both
 //! accumulate in [`Readings`] until the next traffic sample takes them out.
 
+mod client_requests;
+
 use std::time::Duration;
 
 use kctl_agent_core::gateway::{Pace, TrafficSample};
-use kctl_kong::admin_api::{self, ResponseCounters, ServerGauges};
+use kctl_kong::admin_api::{ResponseCounters, ServerGauges};
 use kctl_kong::process::ProcessId;
 use kctl_log_format::Period;
 use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
 
+use self::client_requests::{IdleLevel, RequestTotal};
 use super::metrics::{SYNC_MS, Scrape};
 
 /// Time between two readings on an idle node that has an access log. They only serve to learn the
-/// idle level. The time is long because each reading costs Kong a connection to its database.
+/// *idle level*: the requests in flight without any client. The time is long because each reading
+/// costs Kong a connection to its database.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
@@ -32,12 +35,8 @@ const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
 const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(SYNC_MS + 100);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const METRICS_PAUSE_FACTOR: u32 = 10;
-/// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
-const REQUEST_COUNT_TOLERANCE: u64 = 1;
-/// Each new worker connects to Kong's event broker with a request, often twice.
-const BROKER_REQUESTS_PER_WORKER: u64 = 2;
-/// New workers take this long to connect to the broker. Until then, the idle level would be too
-/// low.
+/// New workers take this long to open their lasting requests to Kong's event broker. Until then,
+/// the idle level would be too low.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// The wait for an unanswered reading is counted only once it has lasted this long. A quick failure
 /// does not show that the workers are slow.
@@ -89,15 +88,10 @@ pub(super) struct Readings {
     /// The master and its configured number of workers. Other ones invalidate the figures below.
     master_and_size: Option<(ProcessId, Option<usize>)>,
     workers_changed_at: Option<Instant>,
-    idle_level: Option<u64>,
-    /// The number of draining workers. Each keeps its request to the broker in flight.
+    idle_level: IdleLevel,
+    /// The number of draining workers at the last sample.
     old_workers: u64,
-    /// The lowest value of `old_workers` since the idle level was first measured. The idle level
-    /// already contains the requests of that many draining workers.
-    old_workers_in_idle_level: u64,
-    /// nginx's request counter minus the agent's own requests, at the last increase that was
-    /// counted. The next reading is compared with this value.
-    reported_total: Option<u64>,
+    request_total: RequestTotal,
     last_scrape: Option<ScrapeCost>,
 }
 
@@ -120,22 +114,18 @@ impl Readings {
         let master_and_size = Some((master, configured_workers));
         if self.master_and_size != master_and_size {
             self.master_and_size = master_and_size;
-            self.reported_total = None;
-            self.idle_level = None;
+            self.request_total = RequestTotal::default();
+            self.idle_level.forget();
         }
         self.workers_changed_at = Some(Instant::now());
         self.hung_at = None;
-
-        // These requests are not from clients, so treat them as already reported.
-        if let Some(total) = &mut self.reported_total {
-            *total = total.wrapping_add(BROKER_REQUESTS_PER_WORKER * new_workers as u64);
-        }
+        self.request_total.ignore_requests_of(new_workers);
     }
 
     /// Forgets the idle level: nginx counts the requests of a worker that died as in flight for
     /// ever.
     pub fn on_worker_died(&mut self) {
-        self.idle_level = None;
+        self.idle_level.forget();
     }
 
     /// Moves the accumulated results into `sample`, and takes the number of draining workers from
@@ -150,17 +140,17 @@ impl Readings {
     /// The requests of others since the last call, on all listeners; `None` without a reading.
     pub fn take_requests(&mut self) -> Option<u64> {
         let requests = std::mem::take(&mut self.requests);
-        self.reported_total.is_some().then_some(requests)
+        self.request_total.has_baseline().then_some(requests)
     }
 
     /// Readings are spaced out only on a node without traffic whose access log would show new
     /// requests.
     pub fn is_reading_due(&self, pace: Pace) -> bool {
-        pace != Pace::Idle
-            || !self.demand.log_shows_traffic
-            || self
-                .reading_began_at
-                .is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
+        let may_pause = pace == Pace::Idle && self.demand.log_shows_traffic;
+        match self.reading_began_at {
+            Some(last_reading) if may_pause => last_reading.elapsed() >= IDLE_INTERVAL,
+            _ => true,
+        }
     }
 
     pub fn begin_reading(&mut self) {
@@ -180,7 +170,7 @@ impl Readings {
 
         if let Some(gauges) = gauges {
             self.count_in_flight(gauges.connections_writing);
-            self.count_requests(gauges.total_requests);
+            self.requests += self.request_total.advance(gauges.total_requests);
         }
     }
 
@@ -206,46 +196,21 @@ impl Readings {
     /// Records how many of `connections`, nginx's requests in flight, are from clients. Lowers the
     /// idle level first, if this is the lowest reading so far.
     fn count_in_flight(&mut self, connections: u64) {
-        if self.idle_level.is_none() || self.old_workers < self.old_workers_in_idle_level {
-            self.old_workers_in_idle_level = self.old_workers;
-        }
-        // Workers that a reload has left since the idle level was measured add one request each.
-        let extra_old_workers = self.old_workers - self.old_workers_in_idle_level;
-
+        self.idle_level.follow_old_workers(self.old_workers);
         let have_workers_settled = self
             .workers_changed_at
             .is_none_or(|at| at.elapsed() >= SETTLING_TIME);
         if have_workers_settled {
-            keep_minimum(&mut self.idle_level, connections);
+            self.idle_level.lower_to(connections);
         }
 
-        let in_flight = match self.idle_level {
-            Some(idle_level) => connections.saturating_sub(idle_level + extra_old_workers),
-            // Without an idle level, the requests of clients cannot be told from the others.
-            None => 0,
-        };
+        let in_flight = self.idle_level.subtract_from(connections, self.old_workers);
         self.counts += Counts {
             readings: 1,
             in_flight,
             ..Counts::default()
         };
         keep_minimum(&mut self.least_in_flight, in_flight);
-    }
-
-    /// Counts the requests of others since the last reading.
-    fn count_requests(&mut self, nginx_total: u64) {
-        // nginx counts the agent's requests too. The two counters started at different times, so
-        // their difference may wrap, and only its change has a meaning.
-        let total = nginx_total.wrapping_sub(admin_api::requests_sent());
-        let reported_total = *self.reported_total.get_or_insert(total);
-        let change = total.wrapping_sub(reported_total).cast_signed();
-        let increase = change.max(0).unsigned_abs();
-
-        // An increase that may be noise is left to add up with the next reading.
-        if increase > REQUEST_COUNT_TOLERANCE {
-            self.reported_total = Some(total);
-            self.requests += increase;
-        }
     }
 
     /// Keeps the result of a scrape for the next sample; `counters` is `None` if it found none.
@@ -268,7 +233,8 @@ impl Readings {
         });
     }
 
-    /// Whether the scrape is overdue from which the responses of new workers are counted.
+    /// Whether new workers still need their first scrape, and it is time for it. Their responses
+    /// are counted from that scrape on.
     fn lacks_baseline_for_new_workers(&self, last: ScrapeCost) -> bool {
         self.workers_changed_at.is_some_and(|at| {
             let due_at = at + METRICS_BASELINE_DELAY;
@@ -277,25 +243,19 @@ impl Readings {
     }
 
     pub fn is_scrape_due(&self, pace: Pace) -> bool {
-        let is_urgent = match self.demand.scraping {
-            Scraping::Never => return false,
-            Scraping::Seldom if pace == Pace::Idle => return self.last_scrape.is_none(),
-            Scraping::Seldom => false,
-            Scraping::OftenInChange => is_during_change(pace),
-            Scraping::Often => true,
-        };
+        let scraping = self.demand.scraping;
         let Some(last) = self.last_scrape else {
-            return true;
+            return scraping != Scraping::Never;
         };
-        // Scraping early or often helps only if Kong has counters to report.
-        let lacks_baseline = self.lacks_baseline_for_new_workers(last);
-        if lacks_baseline && last.has_counters && self.demand.scraping != Scraping::Seldom {
-            return true;
-        }
-        let interval = if is_urgent && last.has_counters {
-            METRICS_INTERVAL_IN_CHANGE
-        } else {
-            METRICS_INTERVAL
+        let interval = match scraping {
+            Scraping::Never => return false,
+            Scraping::Seldom if pace == Pace::Idle => return false,
+            Scraping::Seldom => METRICS_INTERVAL,
+            // Scraping early or often helps only if Kong has counters to report.
+            _ if !last.has_counters => METRICS_INTERVAL,
+            _ if self.lacks_baseline_for_new_workers(last) => return true,
+            Scraping::OftenInChange if !is_during_change(pace) => METRICS_INTERVAL,
+            Scraping::OftenInChange | Scraping::Often => METRICS_INTERVAL_IN_CHANGE,
         };
         last.started_at.elapsed() >= interval.max(last.duration * METRICS_PAUSE_FACTOR)
     }
@@ -303,7 +263,7 @@ impl Readings {
 
 /// Whether the node was just changed, or is compared with nodes that were.
 fn is_during_change(pace: Pace) -> bool {
-    pace >= Pace::Compared
+    matches!(pace, Pace::Compared | Pace::ChangedIdle | Pace::Changed)
 }
 
 fn keep_minimum(minimum: &mut Option<u64>, value: u64) {

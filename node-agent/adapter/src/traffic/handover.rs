@@ -5,6 +5,8 @@
 //! apart, but may not cover them. So a group is *handed over* to the metrics once these have shown
 //! each of its routes, and about as many responses as the log. All other routes stay with the log.
 //!
+//! For example, `a.example/pay` and `b.example/pay` are one group, because both are logged as `/pay`.
+//!
 //! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
 //! them. A *key* identifies either a route or a group.
 #![deny(clippy::disallowed_methods)]
@@ -45,7 +47,7 @@ pub(super) struct Handover {
     /// Since when the metrics are the source of each route.
     scraped_since: BTreeMap<RouteKey, Timestamp>,
     /// The routes and groups whose lines the metrics repeat.
-    superseded: BTreeSet<RouteKey>,
+    ignored_in_log: BTreeSet<RouteKey>,
     /// Until then, scrapes should be frequent.
     hurry_until: Option<Timestamp>,
 }
@@ -73,17 +75,21 @@ impl Handover {
             self.hurry_until.get_or_insert(now.plus_ms(FIRST_HURRY_MS));
         }
 
-        logged.retain(|batch| {
-            batch
-                .route
-                .is_none_or(|key| !self.superseded.contains(&key))
-        });
-        // The log has already counted the responses from before a route's handover.
-        logged.extend(scraped.into_iter().filter(|batch| {
-            let since = batch.route.and_then(|key| self.scraped_since.get(&key));
-            since.is_some_and(|since| batch.begins_at_or_after(*since))
-        }));
+        logged.retain(|batch| !self.is_counted_by_metrics(batch));
+        logged.extend(scraped.into_iter().filter(|batch| self.is_after_handover(batch)));
         logged
+    }
+
+    fn is_counted_by_metrics(&self, logged: &Batch) -> bool {
+        logged.route.is_some_and(|key| self.ignored_in_log.contains(&key))
+    }
+
+    /// The log has already counted the responses from before a route's handover.
+    fn is_after_handover(&self, scraped: &Batch) -> bool {
+        match scraped.route.and_then(|key| self.scraped_since.get(&key)) {
+            Some(handed_over_at) => scraped.begins_at_or_after(*handed_over_at),
+            None => false,
+        }
     }
 
     /// Reviews the sources after a scrape. No group is handed over during a change, because its
@@ -98,17 +104,18 @@ impl Handover {
             self.scraped_since.entry(*route).or_insert(now);
         }
 
-        // A route may have requests outside its group too, and the metrics count them all.
-        self.superseded = add_whole_groups(scraped_routes, groups);
+        // The log may also count some requests of these routes under their own keys or in other
+        // groups. The metrics have those too, so ignore every key that has only scraped routes.
+        self.ignored_in_log = add_whole_groups(scraped_routes, groups);
         self.is_complete = self.is_active()
             && self
-                .list_logged_outside(&self.superseded, groups)
+                .list_logged_groups_except(&self.ignored_in_log, groups)
                 .is_empty();
         self.halve_counts_if_due(now);
     }
 
     /// The groups that have had lines, and are not in `keys`.
-    fn list_logged_outside(
+    fn list_logged_groups_except(
         &self,
         keys: &BTreeSet<RouteKey>,
         groups: &Groups,
@@ -127,7 +134,7 @@ impl Handover {
         let covered = add_whole_groups(routes_in_metrics.clone(), groups);
         // It is *eligible* if it also shares no route with a group that stays with the log. Such a
         // route would be counted twice.
-        let routes_in_log = resolve_groups(self.list_logged_outside(&covered, groups), groups);
+        let routes_in_log = resolve_groups(self.list_logged_groups_except(&covered, groups), groups);
         let eligible = add_whole_groups(&routes_in_metrics - &routes_in_log, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);
@@ -143,11 +150,13 @@ impl Handover {
             // This group may be a part of a later one.
             scraped_by_key.insert(*key, responses.scraped);
 
-            if handed_over_before.contains(key) && covered.contains(key) {
+            let may_stay = handed_over_before.contains(key) && covered.contains(key);
+            let may_move = !is_during_change && eligible.contains(key);
+            if may_stay {
                 if !responses.metrics_miss_most() {
                     self.handed_over.insert(*key);
                 }
-            } else if !is_during_change && eligible.contains(key) && responses.metrics_have_most() {
+            } else if may_move && responses.metrics_have_most() {
                 self.handed_over.insert(*key);
                 self.hurry_until = self.hurry_until.max(Some(now.plus_ms(HANDOVER_HURRY_MS)));
             }

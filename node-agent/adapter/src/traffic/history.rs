@@ -1,5 +1,7 @@
 //! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
 //! change right after that start has a baseline to be compared with.
+//!
+//! This runs once, for the first traffic sample. A *batch* has the responses of one route and period.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,12 +50,12 @@ impl Kong {
             batch.blame_upstream(no_limit);
         }
         let answers = sum_by_second(&lines);
-        // A Kong without a proxy listener has no traffic that could be missing.
-        sampler.has_history = !has_proxy(prepared)
-            || sampler
-                .access_log
-                .as_ref()
-                .is_some_and(|log| shows_the_past(log, &lines));
+        sampler.has_history = match &sampler.access_log {
+            // A Kong without a proxy listener has no traffic that could be missing.
+            _ if !has_proxy(prepared) => true,
+            Some(log) => shows_the_past(log, &lines),
+            None => false,
+        };
 
         let oldest_worker_start = tree.serving().map(|worker| worker.started).min();
         let last_line = lines.batches.last().and_then(|batch| batch.period);
@@ -123,7 +125,9 @@ fn read_errors(
 fn shows_the_past(log: &AccessLog, lines: &Lines) -> bool {
     let is_idle =
         lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
-    log.chosen.describe_status_gap().is_none() && (log.chosen.fields.time || is_idle)
+    let logs_every_status = log.chosen.describe_status_gap().is_none();
+    // An idle node has no recent lines, so it does not matter whether they would have a time.
+    logs_every_status && (log.chosen.fields.time || is_idle)
 }
 
 fn written_at(log: &LogFile) -> Timestamp {

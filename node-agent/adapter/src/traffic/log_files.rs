@@ -42,13 +42,14 @@ impl Sharing {
             .map(|(_, format)| format)
             .collect();
         if foreign_formats.contains(&&log.format_name) {
-            Self::SameFormat
-        } else if !foreign_formats.is_empty()
-            // In a container, the file may be kctl's copy of one of Kong's output streams.
-            || supervised::is_copy(file.path())
-            || log.siblings.iter().any(|name| is_same_file(&locate(name)))
-            || error_logs.iter().any(|other| is_same_file(other.path()))
-        {
+            return Self::SameFormat;
+        }
+        // In a container, the file may be kctl's copy of one of Kong's output streams.
+        if !foreign_formats.is_empty() || supervised::is_copy(file.path()) {
+            return Self::OtherText;
+        }
+        let has_sibling = log.siblings.iter().any(|name| is_same_file(&locate(name)));
+        if has_sibling || error_logs.iter().any(|other| is_same_file(other.path())) {
             Self::OtherText
         } else {
             Self::Exclusive

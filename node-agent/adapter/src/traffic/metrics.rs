@@ -65,6 +65,28 @@ struct Window {
     answers: u64,
 }
 
+impl Window {
+    fn is_large_enough(&self) -> bool {
+        self.ms >= MIN_WINDOW_MS && self.requests >= MIN_REQUESTS
+    }
+
+    /// The coverage after this window. It stays `current` unless the window is clear about it.
+    fn judge(&self, current: Coverage) -> Coverage {
+        let covers_two_thirds = 3 * self.answers >= 2 * self.requests;
+        let covers_one_third = 3 * self.answers >= self.requests;
+        let may_be_health_checks = self.requests * 1_000 < MIN_RATE * self.ms;
+        if covers_two_thirds {
+            Coverage::Most
+        } else if covers_one_third || may_be_health_checks {
+            current
+        } else if self.answers > 0 {
+            Coverage::Some
+        } else {
+            Coverage::Nothing
+        }
+    }
+}
+
 impl Metrics {
     /// Notes requests that another source has counted.
     pub fn record_requests(&mut self, requests: u64) {
@@ -95,35 +117,33 @@ impl Metrics {
             .as_ref()
             .is_some_and(|(_, earlier)| earlier.has_statuses());
         if !had_statuses {
-            // Counters that have just appeared are trusted until a window shows otherwise.
-            self.coverage = if counters.has_statuses() {
-                Coverage::Most
-            } else {
-                Coverage::Nothing
-            };
-            self.window = Window::default();
+            self.restart_coverage(&counters);
         }
-        let batches = previous.map(|(previous_at, earlier)| {
+
+        let mut responses = None;
+        if let Some((previous_at, earlier)) = previous {
             // The previous scrape may have lacked the responses of its last second.
             let period = Period {
                 earliest: previous_at.minus_ms(SYNC_MS),
                 latest: scrape.period.latest,
             };
-            let batches: Vec<_> = counters
-                .since(&earlier)
-                .map(|(label, counts, gateway_errors)| Batch {
-                    route: find_route(label),
-                    period: Some(period),
-                    counts,
-                    gateway_errors,
-                })
-                .collect();
+            let batches = subtract_counters(&counters, &earlier, period, &find_route);
             self.remember_routes(&batches);
             self.judge_coverage(&batches, scrape.period.earliest.since(previous_at));
-            batches
-        });
+            responses = Some(batches);
+        }
         self.previous = Some((scrape.period.earliest, counters));
-        batches
+        responses
+    }
+
+    fn restart_coverage(&mut self, counters: &ResponseCounters) {
+        // Counters that have just appeared are trusted until a window shows otherwise.
+        self.coverage = if counters.has_statuses() {
+            Coverage::Most
+        } else {
+            Coverage::Nothing
+        };
+        self.window = Window::default();
     }
 
     fn remember_routes(&mut self, batches: &[Batch]) {
@@ -142,29 +162,30 @@ impl Metrics {
             .iter()
             .map(|batch| batch.counts.answers())
             .sum::<u64>();
-        let Window {
-            ms,
-            requests,
-            answers,
-        } = self.window;
-        if answers > 0 && self.coverage == Coverage::Nothing {
+        if self.window.answers > 0 && self.coverage == Coverage::Nothing {
             self.coverage = Coverage::Some;
         }
-        if ms < MIN_WINDOW_MS || requests < MIN_REQUESTS {
-            return;
-        }
-        self.window = Window::default();
-        let may_be_health_checks = requests * 1_000 < MIN_RATE * ms;
-        // If the metrics have answers for between one third and two thirds of the requests, the
-        // coverage does not change.
-        if 3 * answers >= 2 * requests {
-            self.coverage = Coverage::Most;
-        } else if 3 * answers < requests && !may_be_health_checks {
-            self.coverage = if answers > 0 {
-                Coverage::Some
-            } else {
-                Coverage::Nothing
-            };
+        if self.window.is_large_enough() {
+            self.coverage = self.window.judge(self.coverage);
+            self.window = Window::default();
         }
     }
+}
+
+/// One batch for each route whose counters have risen since `earlier`.
+fn subtract_counters(
+    counters: &ResponseCounters,
+    earlier: &ResponseCounters,
+    period: Period,
+    find_route: &dyn Fn(&str) -> Option<RouteKey>,
+) -> Vec<Batch> {
+    counters
+        .since(earlier)
+        .map(|(label, counts, gateway_errors)| Batch {
+            route: find_route(label),
+            period: Some(period),
+            counts,
+            gateway_errors,
+        })
+        .collect()
 }

@@ -81,7 +81,7 @@ pub(super) struct AccessLog {
 #[derive(Debug, Default)]
 struct Buffers {
     chunk: Vec<u8>,
-    positions: FxHashMap<BatchKey, usize>,
+    batch_indices: FxHashMap<BatchKey, usize>,
 }
 
 /// What is new in the log.
@@ -129,10 +129,10 @@ impl AccessLog {
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
-        let Buffers { chunk, positions } = &mut self.buffers;
-        // There will be about as many as in the last sample.
-        let batches = Vec::with_capacity(positions.len() + positions.len() / 4);
-        positions.clear();
+        let Buffers { chunk, batch_indices } = &mut self.buffers;
+        // Expect as many batches as in the last sample, and leave room for a quarter more.
+        let batches = Vec::with_capacity(batch_indices.len() + batch_indices.len() / 4);
+        batch_indices.clear();
         let mut counter = Counter {
             log: &self.chosen,
             sharing: self.sharing,
@@ -141,18 +141,18 @@ impl AccessLog {
             attribute,
             own_user_agent: Finder::new(USER_AGENT.as_str()),
             times: TimeParser::default(),
-            positions,
+            batch_indices,
             lines: Lines {
                 batches,
                 ..Lines::default()
             },
         };
-        let mut buffer = Vec::new();
+        let mut parse_buffer = Vec::new();
         read_chunks(&mut self.file, chunk, |text| {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
-                    counter.count_part(line, &mut self.unfinished, &mut buffer);
-                } else if !counter.try_count(line, &mut buffer) {
+                    counter.count_part(line, &mut self.unfinished, &mut parse_buffer);
+                } else if !counter.try_count(line, &mut parse_buffer) {
                     counter.count_unreadable(line);
                 }
             }
@@ -163,17 +163,21 @@ impl AccessLog {
             self.buffers = Buffers::default();
         }
         // In a shared file, the proxy's lines can be recognized only by a known format.
-        lines.is_complete = self.sharing == Sharing::Exclusive
-            || !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
-        // Sort by time. Within one time, the order of the routes makes recording them faster.
-        lines.batches.sort_by_cached_key(|batch| {
-            (
-                batch.period.map_or(Timestamp(0), |period| period.earliest),
-                batch.route.unwrap_or_default(),
-            )
-        });
+        let is_format_known = !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
+        lines.is_complete = self.sharing == Sharing::Exclusive || is_format_known;
+        sort_batches(&mut lines.batches);
         lines
     }
+}
+
+/// Sorts by time. Within one time, the order of the routes makes recording them faster.
+fn sort_batches(batches: &mut [Batch]) {
+    batches.sort_by_cached_key(|batch| {
+        (
+            batch.period.map_or(Timestamp(0), |period| period.earliest),
+            batch.route.unwrap_or_default(),
+        )
+    });
 }
 
 /// What the lines of a batch share.
@@ -194,17 +198,17 @@ struct Counter<'a, 'f> {
     own_user_agent: Finder<'static>,
     times: TimeParser,
     /// The index of each batch in `lines`.
-    positions: &'a mut FxHashMap<BatchKey, usize>,
+    batch_indices: &'a mut FxHashMap<BatchKey, usize>,
     lines: Lines,
 }
 
 impl Counter<'_, '_> {
     /// Collects the lines of one request in `unfinished`, and counts it with its last line.
-    fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, buffer: &mut Vec<u8>) {
+    fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, parse_buffer: &mut Vec<u8>) {
         unfinished.extend_from_slice(line);
         let line_count = memchr::memchr_iter(b'\n', unfinished).count() + 1;
         if line_count == self.log.format.lines_per_request {
-            if self.try_count(unfinished, buffer) {
+            if self.try_count(unfinished, parse_buffer) {
                 unfinished.clear();
                 return;
             }
@@ -217,22 +221,28 @@ impl Counter<'_, '_> {
     }
 
     /// Counts the response in `line`. Returns false if the line does not have the log's format.
-    fn try_count(&mut self, line: &[u8], buffer: &mut Vec<u8>) -> bool {
-        let Some(response) = read_response(&self.log.format, line, buffer) else {
+    fn try_count(&mut self, line: &[u8], parse_buffer: &mut Vec<u8>) -> bool {
+        let Some(response) = read_response(&self.log.format, line, parse_buffer) else {
             return false;
         };
-        if self.sharing != Sharing::Exclusive && self.is_from_api(line, &response) {
-            return true;
+        let is_api_request = self.sharing != Sharing::Exclusive && self.is_from_api(line, &response);
+        if !is_api_request {
+            self.count_response(&response);
         }
+        true
+    }
+
+    /// Adds a response of the proxy to the probes or to its batch, unless it is too old.
+    fn count_response(&mut self, response: &Response<'_>) {
         self.lines.responses += 1;
         let period = self.parse_time(response.time);
         let mut counts = RouteCounts::of(1, response.status, response.request_time_ms);
-        if self.probes.claim(&response, period) {
+        if self.probes.claim(response, period) {
             self.lines.probes += counts;
-            return true;
+            return;
         }
         if period.is_some_and(|period| self.is_outdated(period)) {
-            return true;
+            return;
         }
 
         // `counts` has only this response. Its 5xx is the upstream's fault if that sent one too.
@@ -240,7 +250,7 @@ impl Counter<'_, '_> {
             counts.upstream_errors = counts.server_errors;
         }
         let key = BatchKey {
-            route: self.find_route(&response),
+            route: self.find_route(response),
             earliest: period.map(|period| period.earliest),
         };
         let batch = self.find_or_add_batch(key, period);
@@ -249,7 +259,6 @@ impl Counter<'_, '_> {
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;
         }
-        true
     }
 
     fn count_unreadable(&mut self, line: &[u8]) {
@@ -257,7 +266,8 @@ impl Counter<'_, '_> {
             return;
         }
         self.lines.unreadable += 1;
-        // Kong logs stream sessions to the same file, with the time in brackets.
+        // Kong logs stream sessions to the same file, with the time in brackets:
+        // `10.0.0.1 [02/Jan/2027:10:00:00 +0000] TCP 200 …`
         let mut parts = line.split(|byte| matches!(byte, b'[' | b']'));
         let time = parts.nth(1);
         let rest = parts.next().unwrap_or_default();
@@ -317,10 +327,10 @@ impl Counter<'_, '_> {
 
     fn find_or_add_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
         let batches = &mut self.lines.batches;
-        if batches.len() >= MAX_BATCHES && !self.positions.contains_key(&key) {
+        if batches.len() >= MAX_BATCHES && !self.batch_indices.contains_key(&key) {
             key.route = None;
         }
-        let index = *self.positions.entry(key).or_insert_with(|| {
+        let index = *self.batch_indices.entry(key).or_insert_with(|| {
             batches.push(Batch {
                 route: key.route,
                 period,

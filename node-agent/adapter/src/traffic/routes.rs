@@ -33,8 +33,9 @@ pub(super) struct Routes {
     schedule: Schedule,
     /// By the name of the watch.
     lookups: BTreeMap<String, Lookup>,
-    /// The keys that may have got Kong's own 404s during the changes in progress.
-    doubted: BTreeSet<RouteKey>,
+    /// The keys that were given a 404 during the changes in progress, although Kong may have sent
+    /// it because no route matched.
+    keys_with_unclear_404: BTreeSet<RouteKey>,
     /// The watches that select a crowded key, so that their counts are incomplete.
     crowded_watches: BTreeSet<String>,
 }
@@ -67,23 +68,23 @@ impl Routes {
         target: &[u8],
         status: Option<u16>,
     ) -> Option<RouteKey> {
-        let found = self.table.attribute(method, host, target);
-        self.raise_need(match found {
+        let matched_route = self.table.attribute(method, host, target);
+        self.raise_need(match matched_route {
             Err(Miss::NoRoute) => Need::UnknownRoute,
             Ok(_) | Err(Miss::TooManyRoutes) => Need::Traffic,
         });
-        let found = found.ok()?;
+        let matched_route = matched_route.ok()?;
         // A match is tentative if the route has conditions that the log does not show. A 404 may
         // then mean that Kong found no route.
-        let may_have_no_route = found.is_tentative && status == Some(NOT_FOUND);
+        let may_have_no_route = matched_route.is_tentative && status == Some(NOT_FOUND);
         let is_any_change_watched = !self.lookups.is_empty();
         if may_have_no_route && is_any_change_watched {
-            self.doubted.insert(found.key);
+            self.keys_with_unclear_404.insert(matched_route.key);
         }
-        Some(found.key)
+        Some(matched_route.key)
     }
 
-    /// See [`RouteTable::names_segment`].
+    /// Whether a route for `target` spells out `segment`, the first segment of its path.
     pub fn names_segment(&self, target: &[u8], segment: &str) -> bool {
         // The route that names it may not have been read yet.
         self.raise_need(Need::Traffic);
@@ -107,31 +108,31 @@ impl Routes {
         self.table.matches_by_host()
     }
 
-    /// See [`RouteTable::list_shared_keys`].
+    /// The key of each group of routes, with the keys of its parts.
     pub fn list_groups(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
         self.table.list_shared_keys()
     }
 
     /// The routes of those `watches` that have been looked up. Forgets all other watches.
     pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
-        self.lookups.retain(|key, _| watches.contains_key(key));
+        self.lookups.retain(|watch, _| watches.contains_key(watch));
         if self.lookups.is_empty() {
-            self.doubted.clear();
+            self.keys_with_unclear_404.clear();
         }
         self.note_crowded_watches();
-        self.crowded_watches.retain(|key| watches.contains_key(key));
-        let sets = self.lookups.iter_mut().map(|(key, lookup)| {
+        self.crowded_watches.retain(|watch| watches.contains_key(watch));
+        let sets = self.lookups.iter_mut().map(|(watch, lookup)| {
             let set = match &mut lookup.selection {
                 Ok(selection) if selection.has_only_stream_routes() => {
                     Err("it has only stream routes".to_owned())
                 }
-                Ok(_) if self.crowded_watches.contains(key) => {
+                Ok(_) if self.crowded_watches.contains(watch) => {
                     Err("the access log cannot tell its routes from many others".to_owned())
                 }
-                Ok(selection) => Ok(selection.update(&self.table, &self.doubted)),
+                Ok(selection) => Ok(selection.update(&self.table, &self.keys_with_unclear_404)),
                 Err(cause) => Err(cause.clone()),
             };
-            (key.clone(), set)
+            (watch.clone(), set)
         });
         sets.collect()
     }
@@ -151,10 +152,11 @@ impl Routes {
         self.need.set(need.max(self.need.get()));
     }
 
+    /// The most urgent reason to read the routes again, from requests or from `watches`.
     fn find_need(&self, watches: &RouteWatches) -> Need {
         let needs = watches
             .iter()
-            .map(|(key, selector)| match self.lookups.get(key) {
+            .map(|(watch, selector)| match self.lookups.get(watch) {
                 Some(lookup) if lookup.selector != *selector => Need::NewWatch,
                 Some(lookup) if lookup.selection.is_err() => Need::FailedWatch,
                 Some(_) => Need::Nothing,
@@ -184,29 +186,29 @@ impl Routes {
     }
 
     fn look_up(&mut self, watches: &RouteWatches, plugins: &PluginScopes) {
-        let lookups = watches.iter().map(|(key, selector)| {
+        let lookups = watches.iter().map(|(watch, selector)| {
             let lookup = Lookup {
                 selector: selector.clone(),
                 selection: Ok(Selection::new(&self.table, selector, plugins)),
             };
-            (key.clone(), lookup)
+            (watch.clone(), lookup)
         });
         self.lookups = lookups.collect();
     }
 
     /// Gives `cause` to the watches without routes. The others keep theirs.
     fn note_failure(&mut self, watches: &RouteWatches, cause: &str) {
-        for (key, selector) in watches {
+        for (watch, selector) in watches {
             let has_routes = self
                 .lookups
-                .get(key)
+                .get(watch)
                 .is_some_and(|lookup| lookup.selector == *selector && lookup.selection.is_ok());
             if !has_routes {
                 let lookup = Lookup {
                     selector: selector.clone(),
                     selection: Err(cause.to_owned()),
                 };
-                self.lookups.insert(key.clone(), lookup);
+                self.lookups.insert(watch.clone(), lookup);
             }
         }
     }

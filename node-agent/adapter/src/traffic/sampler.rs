@@ -6,12 +6,12 @@
 //! A *sample* has the responses, Lua errors and crashes since the last one. In all functions,
 //! `prepared` is the settings that `kong prepare` wrote, and `master` is the pid of nginx's master.
 
-use std::fs;
+mod lua_files;
+
 use std::path::Path;
 
 use kctl_agent_core::gateway::{ServerExit, TrafficSample};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::installation::resolve;
 use kctl_kong::logs::access_log::{self, NoLog};
 use kctl_kong::logs::log_file::{self, FileId, LogFile};
 use kctl_kong::logs::uncaught::{self, Module};
@@ -19,11 +19,11 @@ use kctl_kong::logs::{entry, error_log};
 use kctl_kong::process::{self, ProcessId, plugin_servers};
 use kctl_kong::servers::Server;
 use kctl_log_format::{Fields, split_request_line};
-use kctl_shared::name::PluginName;
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
+pub(super) use self::lua_files::list_modules;
 use super::listeners::has_proxy;
 use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
 use super::responses::{AccessLog, Age, Lines};
@@ -94,13 +94,7 @@ impl Sampler {
         let is_first_sample = self.worker_set.is_none();
         let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
 
-        // An open log may still follow a rotated file that nginx writes to.
-        let is_readable = |name: &str| {
-            let path = locate(name);
-            let fresh = LogFile::near_end(&path, 0);
-            let mut logs = open_logs.iter().chain([&fresh]);
-            logs.any(|log| log.path() == path && log.is_written_by(master))
-        };
+        let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
         // A stream proxy logs its sessions to the same file by default, so it needs that log too.
         let choice = if has_proxy(prepared) {
             access_log::choose_readable(prefix, |key| prepared.get(key), is_readable)
@@ -295,52 +289,18 @@ fn find_route_of_entry(
     }
 }
 
+/// Whether the agent can read what nginx writes to the log at `path`. After a rotation, nginx may
+/// still write to the former file, which only a log in `open_logs` follows.
+fn is_live_log(path: &Path, open_logs: &[LogFile], master: i32) -> bool {
+    let present_file = LogFile::near_end(path, 0);
+    let mut logs = open_logs.iter().chain([&present_file]);
+    logs.any(|log| log.path() == path && log.is_written_by(master))
+}
+
 /// Takes the log at `path` out of `open_logs`, or opens it `history_bytes` before its end.
 fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) -> LogFile {
     match open_logs.iter().position(|log| log.path() == path) {
         Some(index) => open_logs.remove(index),
         None => LogFile::near_end(path, history_bytes),
-    }
-}
-
-/// The Lua files of all plugins in a link directory.
-pub(super) fn list_modules(link_dir: &Path) -> Vec<Module> {
-    let mut modules = Vec::new();
-    for entry in read_entries(&link_dir.join("kong/plugins")) {
-        let Some(Ok(plugin)) = entry.file_name().to_str().map(PluginName::parse) else {
-            continue;
-        };
-        let mut files = resolve::extras_of(link_dir, &plugin);
-        files.extend(list_plugin_files(link_dir, &plugin));
-        modules.extend(files.into_iter().map(|path| Module {
-            plugin: plugin.to_string(),
-            path,
-        }));
-    }
-    modules
-}
-
-/// All files below the plugin's own directory, as paths relative to `link_dir`.
-fn list_plugin_files(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
-    let mut files = Vec::new();
-    let mut unvisited_dirs = vec![format!("kong/plugins/{plugin}")];
-    while let Some(dir) = unvisited_dirs.pop() {
-        for entry in read_entries(&link_dir.join(&dir)) {
-            let path = format!("{dir}/{}", entry.file_name().display());
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                unvisited_dirs.push(path);
-            } else {
-                files.push(path);
-            }
-        }
-    }
-    files
-}
-
-/// The readable entries of a directory.
-fn read_entries(dir: &Path) -> Vec<fs::DirEntry> {
-    match fs::read_dir(dir) {
-        Ok(entries) => entries.flatten().collect(),
-        Err(_) => Vec::new(),
     }
 }

@@ -131,26 +131,24 @@ impl Silence {
         self.window.logged += tally.logged;
         self.window.unreadable += tally.unreadable;
 
-        // A buffer holds back at most a third of the lines of such a window.
-        let min_ms = log
-            .buffering
-            .max_delay_ms()
-            .saturating_mul(3)
-            .max(MIN_WINDOW_MS);
-        let window_ms = now.0.abs_diff(self.window_began_at.0);
         // A window ends with a reading of the counter, so that both figures cover the same time.
-        if let Some(in_flight) = tally.in_flight
-            && window_ms >= min_ms
-        {
-            // nginx counts a request when it begins, but logs it when it ends.
-            let ended = (self.window.counted + self.in_flight_before).saturating_sub(in_flight);
-            if ended.max(self.window.logged) >= MIN_REQUESTS {
-                self.state = self.judge(ended, window_ms, log, witness);
-                self.window = Tally::default();
-                self.window_began_at = now;
-                self.in_flight_before = in_flight;
-            }
+        let Some(in_flight) = tally.in_flight else {
+            return;
+        };
+        let window_ms = now.0.abs_diff(self.window_began_at.0);
+        if window_ms < min_window_ms(log) {
+            return;
         }
+        // nginx counts a request when it begins, but logs it when it ends.
+        let ended = (self.window.counted + self.in_flight_before).saturating_sub(in_flight);
+        if ended.max(self.window.logged) < MIN_REQUESTS {
+            return;
+        }
+
+        self.state = self.judge(ended, window_ms, log, witness);
+        self.window = Tally::default();
+        self.window_began_at = now;
+        self.in_flight_before = in_flight;
     }
 
     /// The state after a window in which `ended` requests should have been logged.
@@ -199,4 +197,11 @@ impl Silence {
             None
         }
     }
+}
+
+/// A window lasts at least three times as long as the log's buffer delays a line. The buffer then
+/// holds back at most a third of the window's lines.
+fn min_window_ms(log: &ChosenLog) -> u64 {
+    let delay_ms = log.buffering.max_delay_ms();
+    delay_ms.saturating_mul(3).max(MIN_WINDOW_MS)
 }

@@ -5,7 +5,7 @@
 //! |---|---|---|---|
 //! | Has everything | log | log | log |
 //! | Is buffered | counter | log | log |
-//! | Lacks the hosts that routes match | log | log | both; see [`Handover`] |
+//! | Lacks the hosts that routes match | log | log | both; [`Handover`] divides them |
 //! | Lacks paths | log | log | metrics |
 //! | Is conditional, silent or very late | counter | metrics if they cover most, or log | both |
 //! | Cannot be read | counter | metrics | metrics |
@@ -16,22 +16,22 @@
 //! request that the agent itself sends through the proxy.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use kctl_agent_core::gateway::{Answers, TrafficSample};
+mod blind_spots;
+mod merge;
+
+use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::logs::access_log::{Buffering, ChosenLog, NoLog};
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
-use kctl_shared::traffic::BlindSpots;
 
-use super::batch::Batch;
 use super::gauges::{Demand, Scraping};
-use super::handover::{Groups, Handover, add_whole_groups};
-use super::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
+use super::handover::{Groups, Handover};
+use super::metrics::{Coverage, Metrics, Scrape};
 use super::reloads::Reloads;
 use super::request_counter::RequestCounter;
 use super::responses::Lines;
 use super::silence::{Silence, Tally, Witness};
-use super::upstreams::{FailureCounts, Source, UpstreamFailures};
+use super::upstreams::{FailureCounts, UpstreamFailures};
 
 /// What is known about Kong's routes.
 pub(super) trait RouteLookup {
@@ -143,7 +143,7 @@ impl Sources {
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
         sample.is_counted =
-            inputs.counted.is_some() || inputs.lines.is_complete || self.has_lines();
+            inputs.counted.is_some() || inputs.lines.is_complete || self.log_gives_statuses();
         self.add_responses(inputs, lack, routes, sample, now);
         sample.blind_spots = self.list_blind_spots(lack, routes);
         sample.are_statuses_delayed =
@@ -205,28 +205,45 @@ impl Sources {
     }
 
     fn find_lack(&self, routes: &impl RouteLookup) -> Lack {
-        match (&self.log, self.describe_status_gap()) {
-            (Err(_), _) | (_, Some(_)) => Lack::Statuses,
-            (Ok(log), None) if !log.fields.path => Lack::Paths,
-            (Ok(log), None) if !log.fields.host && routes.matches_by_host() => Lack::Hosts,
-            (Ok(_), None) => Lack::Nothing,
+        let Ok(log) = &self.log else {
+            return Lack::Statuses;
+        };
+        if self.describe_status_gap().is_some() {
+            Lack::Statuses
+        } else if !log.fields.path {
+            Lack::Paths
+        } else if !log.fields.host && routes.matches_by_host() {
+            Lack::Hosts
+        } else {
+            Lack::Nothing
         }
     }
 
-    /// Whether the log gives any statuses.
-    fn has_lines(&self) -> bool {
-        self.log.as_ref().is_ok_and(|log| match log.format_problem {
-            None => self.silence.cause().is_none(),
-            Some(_) => log.format.has_status && self.silence.has_had_lines,
-        })
+    /// Whether the log gives the statuses of at least some requests.
+    fn log_gives_statuses(&self) -> bool {
+        let Ok(log) = &self.log else {
+            return false;
+        };
+        if log.format_problem.is_some() {
+            // Rely on a doubtful format only after some of its lines could be read.
+            return log.format.has_status && self.silence.has_had_lines;
+        }
+        let is_silent = self.silence.cause().is_some();
+        !is_silent
     }
 
     /// Whether the metrics are the source of every route that they count.
     fn prefers_metrics(&self, lack: Lack) -> bool {
-        match (lack, self.metrics.coverage) {
-            (Lack::Nothing | Lack::Hosts, _) | (_, Coverage::Nothing) => false,
-            (Lack::Statuses, Coverage::Some) => !self.has_lines(),
-            (Lack::Paths, _) | (Lack::Statuses, Coverage::Most) => true,
+        match lack {
+            Lack::Nothing => false,
+            // `Handover` chooses the source for each group of routes.
+            Lack::Hosts => false,
+            Lack::Paths => self.metrics.coverage != Coverage::Nothing,
+            Lack::Statuses => match self.metrics.coverage {
+                Coverage::Nothing => false,
+                Coverage::Some => !self.log_gives_statuses(),
+                Coverage::Most => true,
+            },
         }
     }
 
@@ -234,227 +251,16 @@ impl Sources {
         let lines = inputs.lines.responses + inputs.lines.unreadable;
         // The caller subtracts the probes that it has just sent. The lines of a buffered log come
         // too late for that, so their probes are subtracted here.
-        let clients = lines.saturating_sub(inputs.lines.probes.answers());
+        let lines_without_probes = lines.saturating_sub(inputs.lines.probes.answers());
         match inputs.counted {
             Some(counted) if lack == Lack::Statuses => counted,
             Some(counted) if self.is_buffered() => {
                 self.counter
-                    .count(counted, clients, self.buffering.max_delay_ms(), now)
+                    .count(counted, lines_without_probes, self.buffering.max_delay_ms(), now)
             }
-            None if self.is_buffered() => clients,
+            None if self.is_buffered() => lines_without_probes,
             _ => lines,
         }
-    }
-
-    /// Adds the responses to `sample` twice: as the node's totals by status, and by route.
-    fn add_responses(
-        &mut self,
-        inputs: Inputs,
-        lack: Lack,
-        routes: &impl RouteLookup,
-        sample: &mut TrafficSample,
-        now: Timestamp,
-    ) {
-        let failures = inputs.failures.as_ref();
-        let has_scrape = inputs.scrape.is_some();
-        let is_during_change = inputs
-            .scrape
-            .as_ref()
-            .is_some_and(|scrape| scrape.is_during_change);
-
-        let logged = self.prepare_lines(inputs.lines.batches, failures, now);
-        let mut scraped = Vec::new();
-        if lack == Lack::Nothing {
-            self.metrics = Metrics::default();
-        } else {
-            self.metrics.record_requests(sample.counts.requests);
-            scraped = self.prepare_scrape(inputs.scrape, failures, routes, now);
-        }
-
-        // After a switch to the metrics, drop the responses that the log has already given.
-        let prefers_metrics = self.prefers_metrics(lack);
-        if prefers_metrics {
-            scraped.retain(|batch| batch.begins_at_or_after(self.log_used_at));
-        } else if !logged.is_empty() {
-            self.log_used_at = now;
-        }
-
-        if prefers_metrics && lack == Lack::Statuses {
-            sample.counts += self.sum_statuses(&scraped);
-        } else {
-            sample.counts += self.sum_statuses(&logged);
-            // Probes are in no batch. Add their statuses only where `count_requests` has kept their
-            // requests.
-            if !self.is_buffered() {
-                sample.counts += Counts {
-                    requests: 0,
-                    ..inputs.lines.probes.into()
-                };
-            }
-        }
-
-        let batches = self.merge_by_route(logged, scraped, lack, routes, now);
-        if lack == Lack::Hosts && has_scrape {
-            self.handover
-                .review(&routes.list_groups(), is_during_change, now);
-        }
-        self.add_answers(batches, sample);
-    }
-
-    /// Takes each route's responses from one source only.
-    fn merge_by_route(
-        &mut self,
-        mut logged: Vec<Batch>,
-        scraped: Vec<Batch>,
-        lack: Lack,
-        routes: &impl RouteLookup,
-        now: Timestamp,
-    ) -> Vec<Batch> {
-        let has_lost_metrics =
-            self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
-        if lack != Lack::Hosts || has_lost_metrics {
-            self.handover = Handover::default();
-        }
-
-        if lack == Lack::Hosts {
-            return self.handover.merge(logged, scraped, now);
-        }
-        if self.prefers_metrics(lack) {
-            self.drop_scraped_routes(&mut logged, routes);
-            logged.extend(scraped);
-        }
-        logged
-    }
-
-    /// Keeps only the lines of routes that have no counter in the metrics.
-    fn drop_scraped_routes(&self, logged: &mut Vec<Batch>, routes: &impl RouteLookup) {
-        logged.retain(|batch| {
-            batch
-                .route
-                .is_some_and(|key| !self.metrics.routes.contains(&key))
-        });
-        // Listing the groups is costly, and usually no line is left.
-        if !logged.is_empty() {
-            let scraped = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
-            logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
-        }
-    }
-
-    /// Adds batches to the answers by route. Skips a batch that spans a reload, because either
-    /// release may have sent them.
-    pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
-        batches.retain(|batch| {
-            batch.counts.answers() > 0
-                && batch
-                    .period
-                    .is_none_or(|period| !self.reloads.may_fall_into(period))
-        });
-        // Collecting reuses the memory of the batches, which can be thousands.
-        let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
-        answers.splice(..0, sample.answers.drain(..));
-        sample.answers = answers;
-    }
-
-    /// Gives buffered lines without a time an estimated one, and blames upstreams for their 5xx.
-    fn prepare_lines(
-        &mut self,
-        mut batches: Vec<Batch>,
-        failures: Option<&FailureCounts>,
-        now: Timestamp,
-    ) -> Vec<Batch> {
-        if self.is_buffered() {
-            let estimate = self.reloads.estimate_period(self.buffering);
-            for batch in &mut batches {
-                batch.period = batch.period.or(estimate);
-            }
-        }
-        self.failures_for_log
-            .explain(&mut batches, Source::Log, failures);
-        self.failures_for_log
-            .expire(self.buffering.max_delay_ms(), now);
-        batches
-    }
-
-    /// Turns a scrape into the responses since the previous one, and blames upstreams for theirs.
-    fn prepare_scrape(
-        &mut self,
-        scrape: Option<Scrape>,
-        failures: Option<&FailureCounts>,
-        routes: &impl RouteLookup,
-        now: Timestamp,
-    ) -> Vec<Batch> {
-        let has_scraped = scrape.is_some();
-        let mut batches = scrape
-            .and_then(|scrape| {
-                self.metrics
-                    .compare(scrape, |label| routes.find_by_label(label))
-            })
-            .unwrap_or_default();
-        self.failures_for_metrics
-            .explain(&mut batches, Source::Metrics, failures);
-        if has_scraped {
-            self.failures_for_metrics.expire(SYNC_MS, now);
-        }
-        batches
-    }
-
-    /// The statuses for the node's timeline, which has no place for those from before a reload.
-    fn sum_statuses(&self, batches: &[Batch]) -> Counts {
-        let present = batches.iter().filter(|batch| {
-            batch
-                .period
-                .is_none_or(|period| self.reloads.is_after_latest(period))
-        });
-        Counts {
-            // `count_requests` has counted them already.
-            requests: 0,
-            ..present.map(|batch| Counts::from(batch.counts)).sum()
-        }
-    }
-
-    /// What no source shows about requests, each with its reason for the user.
-    fn list_blind_spots(&self, lack: Lack, routes: &impl RouteLookup) -> BlindSpots {
-        let gap = self.describe_status_gap();
-        let mut spots = BlindSpots::default();
-        let lacks_metric_times = || Some("the prometheus plugin has no latency_metrics".to_owned());
-        if self.prefers_metrics(lack) {
-            if self.metrics.coverage != Coverage::Most {
-                spots.statuses = gap;
-            }
-            if !self.metrics.has_times {
-                spots.times = lacks_metric_times();
-            }
-            return spots;
-        }
-
-        spots.statuses.clone_from(&gap);
-        let log = match &self.log {
-            Ok(log) if self.has_lines() => log,
-            _ => {
-                return BlindSpots {
-                    paths: gap.clone(),
-                    times: gap,
-                    ..spots
-                };
-            }
-        };
-        let fields = log.fields;
-        let lacks = |variable| match &log.format_problem {
-            Some(problem) => Some(problem.to_string()),
-            None => Some(format!("the access log has no {variable}")),
-        };
-        if !fields.path {
-            spots.paths = lacks("$request");
-        }
-        if !fields.host && routes.matches_by_host() && !self.handover.is_complete {
-            spots.hosts = lacks("$host");
-        }
-        if !fields.request_time {
-            spots.times = lacks("$request_time");
-        } else if self.handover.is_active() && !self.metrics.has_times {
-            spots.times = lacks_metric_times();
-        }
-        spots
     }
 }
 

@@ -41,7 +41,8 @@ pub(super) struct UpstreamFailures {
 #[derive(Debug, Default)]
 struct Generation {
     unmatched: FailureCounts,
-    /// The routes whose failures have shown in their own responses.
+    /// The routes that have both failures and responses that blame an upstream. That confirms that
+    /// the error log and the source of the responses mean the same route.
     confirmed: BTreeSet<Option<RouteKey>>,
 }
 
@@ -119,7 +120,11 @@ impl UpstreamFailures {
     }
 }
 
-/// The request line and the header `Host` in the context of an entry of the error log.
+/// The request line and the header `Host` in the context of an entry of the error log:
+///
+/// ```text
+/// …, server: kong, request: "GET /pay HTTP/1.1", upstream: "http://…", host: "a.example"
+/// ```
 pub(super) fn parse_context(context: &str) -> Option<(&str, Option<&str>)> {
     let (_, rest) = context.split_once(", request: \"")?;
     let (request, rest) = rest.split_once('"')?;

@@ -68,11 +68,8 @@ impl Schedule {
         let Some((read_at, outcome)) = self.last else {
             return need != Need::Nothing;
         };
-        let interval = INTERVAL_PER_ROW
-            .saturating_mul(self.row_count.try_into().unwrap_or(u32::MAX))
-            .clamp(MIN_INTERVAL, MAX_INTERVAL);
-        let backoff = 2u32.saturating_pow(self.useless_readings);
-        let hurried = (interval / HURRY_FACTOR).saturating_mul(backoff);
+        let interval = self.usual_interval();
+        let hurried = self.hurried_interval();
         let pause = match (need, outcome) {
             (Need::Nothing, _) => return false,
             (Need::NewWatch, _) => return true,
@@ -83,6 +80,18 @@ impl Schedule {
             _ => hurried.min(interval),
         };
         now.duration_since(read_at) >= pause
+    }
+
+    fn usual_interval(&self) -> Duration {
+        INTERVAL_PER_ROW
+            .saturating_mul(self.row_count.try_into().unwrap_or(u32::MAX))
+            .clamp(MIN_INTERVAL, MAX_INTERVAL)
+    }
+
+    /// The pause after a failure, or while a route is missing. It starts short, and backs off.
+    fn hurried_interval(&self) -> Duration {
+        let backoff = 2u32.saturating_pow(self.useless_readings);
+        (self.usual_interval() / HURRY_FACTOR).saturating_mul(backoff)
     }
 
     pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {

@@ -8,6 +8,8 @@ use kctl_kong::logs::access_log::choose_readable;
 use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::Period;
 use kctl_shared::routes::RouteCounts;
+use kctl_shared::timeline::Counts;
+use kctl_shared::traffic::BlindSpots;
 
 use super::super::log_files::Sharing;
 use super::super::responses::{AccessLog, Age};

@@ -1,0 +1,87 @@
+//! Takes the requests that are not from clients out of nginx's figures in `/status`.
+//!
+//! These are the agent's own requests, and one that each worker keeps open to Kong's event broker.
+
+use kctl_kong::admin_api;
+
+use super::keep_minimum;
+
+/// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
+const REQUEST_COUNT_TOLERANCE: u64 = 1;
+/// Each new worker connects to Kong's event broker with a request, often twice.
+const BROKER_REQUESTS_PER_WORKER: u64 = 2;
+
+/// The requests that are in flight without any client, estimated as the lowest reading so far.
+#[derive(Debug, Default)]
+pub(super) struct IdleLevel {
+    lowest_reading: Option<u64>,
+    /// How many draining workers have their request to the broker in `lowest_reading`.
+    included_old_workers: u64,
+}
+
+impl IdleLevel {
+    pub fn forget(&mut self) {
+        self.lowest_reading = None;
+    }
+
+    /// Keeps the lowest number of draining workers since the level was first measured. Call it
+    /// first for each reading.
+    pub fn follow_old_workers(&mut self, old_workers: u64) {
+        self.included_old_workers = match self.lowest_reading {
+            Some(_) => self.included_old_workers.min(old_workers),
+            None => old_workers,
+        };
+    }
+
+    pub fn lower_to(&mut self, in_flight: u64) {
+        keep_minimum(&mut self.lowest_reading, in_flight);
+    }
+
+    /// How many of the requests `in_flight` are from clients.
+    pub fn subtract_from(&self, in_flight: u64, old_workers: u64) -> u64 {
+        // Without a level, the requests of clients cannot be told from the others.
+        let Some(level) = self.lowest_reading else {
+            return 0;
+        };
+        // Workers that a reload has left since the level was measured add one request each.
+        let extra_old_workers = old_workers - self.included_old_workers;
+        in_flight.saturating_sub(level + extra_old_workers)
+    }
+}
+
+/// Follows nginx's counter of all requests.
+#[derive(Debug, Default)]
+pub(super) struct RequestTotal {
+    /// The counter minus the agent's own requests, at the last increase that was reported.
+    baseline: Option<u64>,
+}
+
+impl RequestTotal {
+    pub fn has_baseline(&self) -> bool {
+        self.baseline.is_some()
+    }
+
+    /// Leaves out the requests with which new workers connect to the broker.
+    pub fn ignore_requests_of(&mut self, new_workers: usize) {
+        if let Some(baseline) = &mut self.baseline {
+            *baseline = baseline.wrapping_add(BROKER_REQUESTS_PER_WORKER * new_workers as u64);
+        }
+    }
+
+    /// Takes a reading of the counter, and returns the number of new requests.
+    pub fn advance(&mut self, nginx_total: u64) -> u64 {
+        // nginx counts the agent's requests too. The two counters started at different times, so
+        // their difference may wrap, and only its change has a meaning.
+        let total = nginx_total.wrapping_sub(admin_api::requests_sent());
+        let baseline = *self.baseline.get_or_insert(total);
+        let change = total.wrapping_sub(baseline).cast_signed();
+        let increase = change.max(0).unsigned_abs();
+
+        // An increase that may be noise is left to add up with the next reading.
+        if increase <= REQUEST_COUNT_TOLERANCE {
+            return 0;
+        }
+        self.baseline = Some(total);
+        increase
+    }
+}

@@ -1,0 +1,68 @@
+//! Lists the *blind spots* of a traffic sample: the facts about requests that neither the access log
+//! nor the metrics of Kong's `prometheus` plugin show. Each has its reason, worded for the user.
+
+use kctl_kong::logs::access_log::ChosenLog;
+use kctl_shared::traffic::BlindSpots;
+
+use super::{Lack, RouteLookup, Sources};
+use crate::traffic::metrics::Coverage;
+
+const NO_METRIC_TIMES: &str = "the prometheus plugin has no latency_metrics";
+
+impl Sources {
+    pub(super) fn list_blind_spots(&self, lack: Lack, routes: &impl RouteLookup) -> BlindSpots {
+        // Why the access log lacks the statuses of some requests, if it does.
+        let status_gap = self.describe_status_gap();
+        if self.prefers_metrics(lack) {
+            return self.list_blind_spots_of_metrics(status_gap);
+        }
+        match &self.log {
+            Ok(log) if self.log_gives_statuses() => BlindSpots {
+                statuses: status_gap,
+                ..self.list_missing_fields(log, routes)
+            },
+            _ => BlindSpots {
+                statuses: status_gap.clone(),
+                paths: status_gap.clone(),
+                times: status_gap,
+                ..BlindSpots::default()
+            },
+        }
+    }
+
+    fn list_blind_spots_of_metrics(&self, status_gap: Option<String>) -> BlindSpots {
+        let mut spots = BlindSpots::default();
+        if self.metrics.coverage != Coverage::Most {
+            spots.statuses = status_gap;
+        }
+        if !self.metrics.has_times {
+            spots.times = Some(NO_METRIC_TIMES.to_owned());
+        }
+        spots
+    }
+
+    fn list_missing_fields(&self, log: &ChosenLog, routes: &dyn RouteLookup) -> BlindSpots {
+        let mut spots = BlindSpots::default();
+        if !log.fields.path {
+            spots.paths = Some(explain_missing(log, "$request"));
+        }
+        // Routes that differ only by host can be *handed over* to the metrics, which tell them apart.
+        let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
+        if lacks_needed_hosts && !self.handover.is_complete {
+            spots.hosts = Some(explain_missing(log, "$host"));
+        }
+        if !log.fields.request_time {
+            spots.times = Some(explain_missing(log, "$request_time"));
+        } else if self.handover.is_active() && !self.metrics.has_times {
+            spots.times = Some(NO_METRIC_TIMES.to_owned());
+        }
+        spots
+    }
+}
+
+fn explain_missing(log: &ChosenLog, variable: &str) -> String {
+    match &log.format_problem {
+        Some(problem) => problem.to_string(),
+        None => format!("the access log has no {variable}"),
+    }
+}

@@ -1,0 +1,189 @@
+//! Adds the responses from the access log and from the metrics to a traffic sample, so that none is
+//! counted twice.
+//!
+//! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
+//! them. A *batch* has the responses of one route and period. [`Lack`] is what the log does not show.
+//! A log without hosts counts routes that differ only by host as one *group*, and [`Handover`] then
+//! chooses the source for each group.
+
+use kctl_agent_core::gateway::{Answers, TrafficSample};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+
+use super::{Inputs, Lack, RouteLookup, Sources};
+use crate::traffic::batch::Batch;
+use crate::traffic::handover::{Handover, add_whole_groups};
+use crate::traffic::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
+use crate::traffic::upstreams::{FailureCounts, Source};
+
+impl Sources {
+    /// Adds the responses to `sample` twice: as the node's totals by status, and by route.
+    pub(super) fn add_responses(
+        &mut self,
+        inputs: Inputs,
+        lack: Lack,
+        routes: &impl RouteLookup,
+        sample: &mut TrafficSample,
+        now: Timestamp,
+    ) {
+        let failures = inputs.failures.as_ref();
+        let has_scrape = inputs.scrape.is_some();
+        let is_during_change = inputs
+            .scrape
+            .as_ref()
+            .is_some_and(|scrape| scrape.is_during_change);
+
+        let logged = self.prepare_lines(inputs.lines.batches, failures, now);
+        let mut scraped = Vec::new();
+        if lack == Lack::Nothing {
+            self.metrics = Metrics::default();
+        } else {
+            self.metrics.record_requests(sample.counts.requests);
+            scraped = self.prepare_scrape(inputs.scrape, failures, routes, now);
+        }
+
+        // After a switch to the metrics, drop the responses that the log has already given.
+        let prefers_metrics = self.prefers_metrics(lack);
+        if prefers_metrics {
+            scraped.retain(|batch| batch.begins_at_or_after(self.log_used_at));
+        } else if !logged.is_empty() {
+            self.log_used_at = now;
+        }
+
+        if prefers_metrics && lack == Lack::Statuses {
+            sample.counts += self.sum_statuses(&scraped);
+        } else {
+            sample.counts += self.sum_statuses(&logged);
+            self.add_probe_statuses(inputs.lines.probes.into(), sample);
+        }
+
+        let batches = self.merge_by_route(logged, scraped, lack, routes, now);
+        if lack == Lack::Hosts && has_scrape {
+            self.handover
+                .review(&routes.list_groups(), is_during_change, now);
+        }
+        self.add_answers(batches, sample);
+    }
+
+    /// Adds the statuses of the agent's own requests through the proxy, which are in no batch.
+    fn add_probe_statuses(&self, probes: Counts, sample: &mut TrafficSample) {
+        // Requests that are counted from a buffered log exclude the probes, so the statuses do too.
+        if !self.is_buffered() {
+            sample.counts += Counts {
+                requests: 0,
+                ..probes
+            };
+        }
+    }
+
+    /// Takes each route's responses from one source only.
+    fn merge_by_route(
+        &mut self,
+        mut logged: Vec<Batch>,
+        scraped: Vec<Batch>,
+        lack: Lack,
+        routes: &impl RouteLookup,
+        now: Timestamp,
+    ) -> Vec<Batch> {
+        let has_lost_metrics =
+            self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
+        if lack != Lack::Hosts || has_lost_metrics {
+            self.handover = Handover::default();
+        }
+
+        if lack == Lack::Hosts {
+            return self.handover.merge(logged, scraped, now);
+        }
+        if self.prefers_metrics(lack) {
+            self.drop_scraped_routes(&mut logged, routes);
+            logged.extend(scraped);
+        }
+        logged
+    }
+
+    /// Keeps only the lines of routes that have no counter in the metrics.
+    fn drop_scraped_routes(&self, logged: &mut Vec<Batch>, routes: &impl RouteLookup) {
+        logged.retain(|batch| {
+            batch
+                .route
+                .is_some_and(|key| !self.metrics.routes.contains(&key))
+        });
+        // Listing the groups is costly, and usually no line is left.
+        if !logged.is_empty() {
+            let scraped = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
+            logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
+        }
+    }
+
+    /// Adds batches to the answers by route. Skips a batch that spans a reload, because either
+    /// release may have sent them.
+    pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
+        batches.retain(|batch| batch.counts.answers() > 0 && !self.may_span_reload(batch));
+        // This appends to the sample's answers, but in the memory of the batches, which can be
+        // thousands.
+        let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
+        answers.splice(..0, sample.answers.drain(..));
+        sample.answers = answers;
+    }
+
+    fn may_span_reload(&self, batch: &Batch) -> bool {
+        batch.period.is_some_and(|period| self.reloads.may_fall_into(period))
+    }
+
+    /// Gives buffered lines without a time an estimated one, and blames upstreams for their 5xx.
+    fn prepare_lines(
+        &mut self,
+        mut batches: Vec<Batch>,
+        failures: Option<&FailureCounts>,
+        now: Timestamp,
+    ) -> Vec<Batch> {
+        if self.is_buffered() {
+            let estimate = self.reloads.estimate_period(self.buffering);
+            for batch in &mut batches {
+                batch.period = batch.period.or(estimate);
+            }
+        }
+        self.failures_for_log
+            .explain(&mut batches, Source::Log, failures);
+        self.failures_for_log
+            .expire(self.buffering.max_delay_ms(), now);
+        batches
+    }
+
+    /// Turns a scrape into the responses since the previous one, and blames upstreams for theirs.
+    fn prepare_scrape(
+        &mut self,
+        scrape: Option<Scrape>,
+        failures: Option<&FailureCounts>,
+        routes: &impl RouteLookup,
+        now: Timestamp,
+    ) -> Vec<Batch> {
+        let has_scraped = scrape.is_some();
+        let mut batches = scrape
+            .and_then(|scrape| {
+                self.metrics
+                    .compare(scrape, |label| routes.find_by_label(label))
+            })
+            .unwrap_or_default();
+        self.failures_for_metrics
+            .explain(&mut batches, Source::Metrics, failures);
+        if has_scraped {
+            self.failures_for_metrics.expire(SYNC_MS, now);
+        }
+        batches
+    }
+
+    /// The statuses for the node's timeline, which has no place for those from before a reload.
+    fn sum_statuses(&self, batches: &[Batch]) -> Counts {
+        let present = batches.iter().filter(|batch| {
+            batch
+                .period
+                .is_none_or(|period| self.reloads.is_after_latest(period))
+        });
+        Counts {
+            // The sample has its number of requests already.
+            requests: 0,
+            ..present.map(|batch| Counts::from(batch.counts)).sum()
+        }
+    }
+}

@@ -49,28 +49,25 @@ pub fn ensure_loaded_everywhere(
             })
             .map(|(id, _)| id.as_str())
             .collect();
-        // Suspended: the plugin is being installed for the first time, or being removed.
-        if !nodes_without_plugin.is_empty() || is_suspended(sources.state, record, plugin.as_str())
-        {
-            let nodes = if nodes_without_plugin.is_empty() {
-                "its nodes".to_owned()
-            } else {
-                join_names(&nodes_without_plugin)
-            };
-            let message = format!(
-                "{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}"
-            );
-            return Err(
-                Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message).hint(
-                    SuggestedCommand::new("plugin enable")
-                        .arg(plugin)
-                        .all_nodes()
-                        .group(group),
-                ),
-            );
+        if !nodes_without_plugin.is_empty() {
+            return Err(not_loaded(plugin, &join_names(&nodes_without_plugin), group));
+        }
+        // A plugin is suspended while it is being installed for the first time, or being removed.
+        if is_suspended(sources.state, record, plugin.as_str()) {
+            return Err(not_loaded(plugin, "its nodes", group));
         }
     }
     Ok(())
+}
+
+fn not_loaded(plugin: &PluginName, nodes: &str, group: &GroupName) -> Fault {
+    let message =
+        format!("{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}");
+    let enable = SuggestedCommand::new("plugin enable")
+        .arg(plugin)
+        .all_nodes()
+        .group(group);
+    Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message).hint(enable)
 }
 
 fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -> bool {
@@ -84,13 +81,17 @@ fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -
 /// Whether the node is an ephemeral one that arrived after the install, and whose Kong has not
 /// started yet. Such a node gets the plugin before its Kong starts.
 fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
-    // A grant is a position in the Raft log, so the higher grant belongs to the later event.
-    // A permanent node has `None`, which is less than any `Some`.
-    let arrived_after_install = node.arrival_grant() > Some(plugin.grant);
     let is_first_install_done = plugin.release.is_some();
-    is_first_install_done
-        && plugin.target.includes(id)
-        && arrived_after_install
+    if !is_first_install_done || !plugin.target.includes(id) {
+        return false;
+    }
+    let Some(arrival_grant) = node.arrival_grant() else {
+        // The node is not ephemeral.
+        return false;
+    };
+    // A grant is a position in the Raft log, so the higher grant belongs to the later event.
+    let arrived_after_install = arrival_grant > plugin.grant;
+    arrived_after_install
         && sources
             .fleet
             .status(id)

@@ -126,25 +126,10 @@ pub fn ensure_can_detach(sources: &ViewSources<'_>, removal: &Operation) -> Resu
     } = removal;
     let owner = ConfigOwner::of(sources, group);
 
-    // The plugin must leave the control planes first: only there can its configurations be deleted.
-    let has_plugin = |group: &&GroupName| {
-        sources
-            .state
-            .plugin(group, plugin)
-            .is_some_and(|p| p.release.is_some())
-    };
-    if let ConfigOwner::OtherGroups(control_plane_groups) = &owner
-        && let Some(first) = control_plane_groups.iter().find(has_plugin)
-    {
-        let message = format!(
-            "the data planes of group {group} get their configuration from group {first}, which \
-             still has {plugin}"
-        );
-        return Err(Fault::new(Code::CONTROL_PLANE_FIRST, message).hint(
-            SuggestedCommand::new("plugin remove")
-                .arg(plugin)
-                .explicit_group(first),
-        ));
+    if let ConfigOwner::OtherGroups(control_plane_groups) = &owner {
+        for control_plane_group in control_plane_groups {
+            ensure_removed_from(sources, removal, control_plane_group)?;
+        }
     }
 
     match (owner, policy.configs_gone) {
@@ -174,6 +159,31 @@ pub fn ensure_can_detach(sources: &ViewSources<'_>, removal: &Operation) -> Resu
         }
         (ConfigOwner::Unmanaged, true) => ensure_not_cached(sources, removal),
     }
+}
+
+/// The plugin must leave the control planes first: only there can its configurations be deleted.
+fn ensure_removed_from(
+    sources: &ViewSources<'_>,
+    removal: &Operation,
+    control_plane_group: &GroupName,
+) -> Result<(), Fault> {
+    let Operation { plugin, group, .. } = removal;
+    let is_installed = sources
+        .state
+        .plugin(control_plane_group, plugin)
+        .is_some_and(|record| record.release.is_some());
+    if !is_installed {
+        return Ok(());
+    }
+    let message = format!(
+        "the data planes of group {group} get their configuration from group \
+         {control_plane_group}, which still has {plugin}"
+    );
+    Err(Fault::new(Code::CONTROL_PLANE_FIRST, message).hint(
+        SuggestedCommand::new("plugin remove")
+            .arg(plugin)
+            .explicit_group(control_plane_group),
+    ))
 }
 
 /// The command that the caller meant, with `--configs-gone`.

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use kctl_core::rollout::runbook;
 use kctl_core::state::installed::InstalledRelease;
-use kctl_core::state::model::{ClusterState, Plugin};
+use kctl_core::state::model::{ClusterState, Plugin, Release};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
 use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
@@ -48,25 +48,13 @@ pub(super) fn install_revision(
 
     let digest = request::parse_digest(&request.digest)?;
     let version = version_of(state, &change, &digest, request)?;
-    change.ensure_not_busy(state)?;
-    // A dry run uploads nothing, so its signature is only in the request.
-    let new_signature = if request.dry_run {
-        request.signature.as_str()
-    } else {
-        ""
-    };
-    ensure_signed(state, &change.group, &change.plugin, &digest, new_signature)?;
-    ensure_not_pinned(state, &change.group, &change.plugin, &version)?;
+    ensure_group_accepts(state, &change, &digest, &version, request)?;
 
     // Options that the request leaves out are inherited from the installed release.
     let plugin_record = state.plugin(&change.group, &change.plugin);
     let previous = plugin_record.and_then(Plugin::installed);
     let architectures = executables::architectures_of(state, &digest, request);
-    // Only a release in Go has executables, and so architectures.
-    let is_lua = architectures.is_empty();
-    // Only `store` places a release in Go, so such a release inherits no method.
-    let inherit_from = if is_lua { previous } else { None };
-    let method = choose_method(request, inherit_from, &digest)?;
+    let method = choose_method(request, previous, &digest, &architectures)?;
     let set_nginx = request
         .set_nginx
         .unwrap_or(previous.is_some_and(|previous| previous.set_nginx));
@@ -99,12 +87,8 @@ pub(super) fn install_revision(
         change.into_operation(sources, version, wanted, previous, |nodes, waves| {
             runbook::install(state, &order::canaries_first(sources, nodes), waves)
         })?;
-    operation.adopt = request.adopt;
-    operation.allow_downgrade = request.allow_downgrade;
-    operation.force_config = request.force_config;
     operation.undo_to = undo_to;
-    // Members below feature level 5 do not know this field, so it stays unset until then.
-    operation.policy.drops_values = request.drop_values && state.feature_level >= Level::FIVE;
+    copy_flags(state, request, &mut operation);
     // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
         sources,
@@ -120,6 +104,36 @@ pub(super) fn install_revision(
         rehearsal::reduce_to_rehearsal(sources, &mut operation, request.dry_run)?;
     }
     Ok(Decision::Start(operation))
+}
+
+/// Checks that no operation is changing the plugin, and that the release meets the group's demands
+/// on its signature and its version.
+fn ensure_group_accepts(
+    state: &ClusterState,
+    change: &OperationRequest,
+    digest: &Digest,
+    version: &str,
+    request: &v1::InstallRequest,
+) -> Result<(), Fault> {
+    change.ensure_not_busy(state)?;
+    // A dry run uploads nothing, so its signature is only in the request.
+    let new_signature = if request.dry_run {
+        request.signature.as_str()
+    } else {
+        ""
+    };
+    ensure_signed(state, &change.group, &change.plugin, digest, new_signature)?;
+    ensure_not_pinned(state, &change.group, &change.plugin, version)?;
+    Ok(())
+}
+
+/// Copies the flags with which the user overrides safety checks.
+fn copy_flags(state: &ClusterState, request: &v1::InstallRequest, operation: &mut Operation) {
+    operation.adopt = request.adopt;
+    operation.allow_downgrade = request.allow_downgrade;
+    operation.force_config = request.force_config;
+    // Members below feature level 5 do not know this field, so it stays unset until then.
+    operation.policy.drops_values = request.drop_values && state.feature_level >= Level::FIVE;
 }
 
 /// Checks by the agents' reports that every node can run the release, and that it replaces no code
@@ -149,15 +163,7 @@ fn version_of(
     digest: &Digest,
     request: &v1::InstallRequest,
 ) -> Result<String, Fault> {
-    // A *provisional* release was uploaded only for a rehearsal. The real install would upload it
-    // again and replace its version, so a plain dry run ignores it.
-    let is_plain_dry_run = request.dry_run && !request.rehearse;
-    match state
-        .releases
-        .get(digest)
-        .filter(|release| release.plugin == change.plugin)
-        .filter(|release| !(release.provisional && is_plain_dry_run))
-    {
+    match find_uploaded_release(state, &change.plugin, digest, request) {
         Some(release) => Ok(release.version.clone()),
         None if request.dry_run => {
             ensure_same_content(state, &change.plugin, &request.version, digest)?;
@@ -171,15 +177,40 @@ fn version_of(
     }
 }
 
+fn find_uploaded_release<'a>(
+    state: &'a ClusterState,
+    plugin: &PluginName,
+    digest: &Digest,
+    request: &v1::InstallRequest,
+) -> Option<&'a Release> {
+    let release = state.releases.get(digest)?;
+    if release.plugin != *plugin {
+        return None;
+    }
+    // A *provisional* release was uploaded only for a rehearsal. The real install would upload it
+    // again, perhaps under another version. So a dry run that does not rehearse ignores it.
+    let is_plain_dry_run = request.dry_run && !request.rehearse;
+    if release.provisional && is_plain_dry_run {
+        return None;
+    }
+    Some(release)
+}
+
 /// The requested method. Without one, a plugin keeps the method with which it is installed.
 fn choose_method(
     request: &v1::InstallRequest,
     previous: Option<InstalledRelease<'_>>,
     release: &Digest,
+    architectures: &[Architecture],
 ) -> Result<Method, Fault> {
     let is_requested = !request.method.is_empty() || !request.place.is_empty() || request.make;
     if is_requested {
         return Method::parse(&request.method, &request.place, request.make);
+    }
+    // Only a release in Go has executables, and only the default method, `store`, can place them.
+    let is_go = !architectures.is_empty();
+    if is_go {
+        return Ok(Method::default());
     }
     let Some(previous) = previous else {
         return Ok(Method::default());

@@ -63,15 +63,7 @@ pub(super) fn resolve(
     node_count: usize,
 ) -> Result<Policy, Fault> {
     let policy = policy.unwrap_or_default();
-    let mut waves = if policy.waves.is_empty() {
-        waves::DEFAULT_WAVES.map(str::to_owned).to_vec()
-    } else {
-        policy.waves
-    };
-    if !policy.canary.is_empty() {
-        waves = waves::prepend_canary(policy.canary, waves, node_count)?;
-    }
-
+    let waves = resolve_waves(policy.waves, policy.canary, node_count)?;
     let parallel = if policy.max_parallel.is_empty() {
         waves::DEFAULT_MAX_PARALLEL
     } else {
@@ -116,6 +108,23 @@ pub(super) fn resolve(
         rehearsal_only: false,
         drops_values: false,
     })
+}
+
+/// Returns the sizes of the waves, such as `["1", "25%", "100%"]`, with the canary first.
+fn resolve_waves(
+    requested: Vec<String>,
+    canary: String,
+    node_count: usize,
+) -> Result<Vec<String>, Fault> {
+    let sizes = if requested.is_empty() {
+        waves::DEFAULT_WAVES.map(str::to_owned).to_vec()
+    } else {
+        requested
+    };
+    if canary.is_empty() {
+        return Ok(sizes);
+    }
+    waves::prepend_canary(canary, sizes, node_count)
 }
 
 fn parse_preflight(text: &str) -> Result<Preflight, Fault> {
@@ -168,8 +177,8 @@ fn parse_on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault>
     Ok(wanted)
 }
 
-/// Parses the step of a removal to stop after. `None` means the whole removal, which ends with
-/// purge.
+/// Parses `--step`, the step of a removal to stop after. The steps are detach, disable and purge.
+/// Returns `None` if the removal runs to its end.
 pub(super) fn parse_stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
     match StepKind::parse(step) {
         None if step.is_empty() => Ok(None),

@@ -39,12 +39,7 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
             pruning::list_older(sources.state, releases.into_iter(), keep as usize)
         }
         None if !request.version.is_empty() && !request.name.is_empty() => {
-            let release = releases
-                .into_iter()
-                .find(|release| release.version == request.version)
-                .ok_or_else(|| {
-                    unknown_release(&format!("{} of {}", request.version, request.name))
-                })?;
+            let release = find_named_release(releases, request)?;
             if let Some(need) = find_need(sources, release, request.give_up_undo) {
                 return Err(need.to_rejection(release));
             }
@@ -99,6 +94,16 @@ fn list_releases<'a>(state: &'a ClusterState, name: &str) -> Result<Vec<&'a Rele
     Ok(releases)
 }
 
+fn find_named_release<'a>(
+    releases: Vec<&'a Release>,
+    request: &v1::PruneRequest,
+) -> Result<&'a Release, Fault> {
+    releases
+        .into_iter()
+        .find(|release| release.version == request.version)
+        .ok_or_else(|| unknown_release(&format!("{} of {}", request.version, request.name)))
+}
+
 fn unknown_release(which: &str) -> Fault {
     Fault::new(
         Code::ARTIFACT_NOT_FOUND,
@@ -145,15 +150,18 @@ fn select_unneeded(
 }
 
 fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {
-    let need_in_state = pruning::find_need(sources.state, release, gives_up_undo);
-    if !matches!(need_in_state, None | Some(Need::Undo(_))) {
-        return need_in_state;
+    match pruning::find_need(sources.state, release, gives_up_undo) {
+        None => find_need_of_node(sources, release),
+        // Prefer to name a node. The error for an undo suggests `--give-up-undo`, which would not
+        // help while a node needs the release too.
+        Some(undo @ Need::Undo(_)) => Some(find_need_of_node(sources, release).unwrap_or(undo)),
+        Some(need) => Some(need),
     }
-    // A node that may still run the release takes precedence over the undo. The error for an undo
-    // suggests `--give-up-undo`, which would not help then.
-    find_running_node(sources, release)
-        .or_else(|| find_excused_node(sources, release))
-        .or(need_in_state)
+}
+
+/// Finds a node that may still run the release, and is staying in the cluster.
+fn find_need_of_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+    find_running_node(sources, release).or_else(|| find_excused_node(sources, release))
 }
 
 fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
@@ -169,7 +177,8 @@ fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need
     })
 }
 
-/// A node that missed the change away from the release, and has not reported to this leader.
+/// Finds a node that was *excused*, that is skipped, by the operation that replaced the release.
+/// Until it reports to this leader, it may still run the release.
 fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
     sources
         .state

@@ -55,6 +55,32 @@ pub(super) fn reduce_to_rehearsal(
     operation: &mut Operation,
     is_dry_run: bool,
 ) -> Result<(), Fault> {
+    ensure_supported(sources, is_dry_run)?;
+    ensure_rehearsal_can_begin(sources, operation)?;
+
+    let nodes = operation.nodes();
+    let no_other_operations = &[];
+    let node = choose_node(
+        sources.state,
+        sources.fleet,
+        sources.now,
+        operation,
+        no_other_operations,
+        nodes.iter(),
+    )
+    .map_err(|obstacle| cannot_rehearse(operation, obstacle.reason()))?;
+
+    operation.steps = runbook::rehearse(node);
+    let policy = &mut operation.policy;
+    policy.rehearsal_only = true;
+    // Boot a scratch Kong on this node, as the first wave of a real upgrade would.
+    policy.preflight = Preflight::Boot;
+    // A pause would keep the plugin locked.
+    policy.on_failure = OnFailure::Rollback;
+    Ok(())
+}
+
+fn ensure_supported(sources: ViewSources<'_>, is_dry_run: bool) -> Result<(), Fault> {
     // Without `dry_run`, an older leader would take the same request for a real install.
     if !is_dry_run {
         return Err(
@@ -68,54 +94,45 @@ pub(super) fn reduce_to_rehearsal(
             Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status")
         );
     }
-
-    let reject = |reason: &str| {
-        let message = format!(
-            "kctl cannot rehearse {}, because {reason}",
-            operation.plugin
-        );
-        Fault::new(Code::NOTHING_TO_REHEARSE, message)
-            .hint("to run the plugin alone: kctl plugin try PATH")
-    };
-    let Some(rehearsal) = &operation.rehearsal else {
-        return Err(reject(if replaces_other_code(sources, operation) {
-            "this install is not checked on traffic"
-        } else {
-            "there is no former release to compare with"
-        }));
-    };
-    // A report at this point means that `decide` has skipped the rehearsal, and says why.
-    if let Some(gap) = rehearsal.report().and_then(|report| report.gaps.first()) {
-        return Err(reject(&gap.reason));
-    }
-    let group = &operation.group;
-    if sources.state.is_group_held(group) {
-        return Err(reject(&format!("group {group} is held"))
-            .hint(format!("when that is over: kctl group unhold {group}")));
-    }
-    let nodes = operation.nodes();
-    let no_siblings = &[];
-    let node = choose_node(
-        sources.state,
-        sources.fleet,
-        sources.now,
-        operation,
-        no_siblings,
-        nodes.iter(),
-    )
-    .map_err(|obstacle| reject(obstacle.reason()))?;
-
-    operation.steps = runbook::rehearse(node);
-    let policy = &mut operation.policy;
-    policy.rehearsal_only = true;
-    // Boot a scratch Kong on this node, as the first wave of a real upgrade would.
-    policy.preflight = Preflight::Boot;
-    // A pause would keep the plugin locked.
-    policy.on_failure = OnFailure::Rollback;
     Ok(())
 }
 
-/// Moves the dry runs of a batch to one node, if any node can rehearse them all.
+/// Checks that [`decide`] has planned a rehearsal, and that nobody has put the group on hold.
+fn ensure_rehearsal_can_begin(
+    sources: ViewSources<'_>,
+    operation: &Operation,
+) -> Result<(), Fault> {
+    let Some(rehearsal) = &operation.rehearsal else {
+        let reason = if replaces_other_code(sources, operation) {
+            "this install is not checked on traffic"
+        } else {
+            "there is no former release to compare with"
+        };
+        return Err(cannot_rehearse(operation, reason));
+    };
+    // Only a skipped rehearsal has a report this early. Its `gaps` say why nothing was tested.
+    if let Some(report) = rehearsal.report()
+        && let Some(gap) = report.gaps.first()
+    {
+        return Err(cannot_rehearse(operation, &gap.reason));
+    }
+    let group = &operation.group;
+    if sources.state.is_group_held(group) {
+        return Err(cannot_rehearse(operation, &format!("group {group} is held"))
+            .hint(format!("when that is over: kctl group unhold {group}")));
+    }
+    Ok(())
+}
+
+fn cannot_rehearse(operation: &Operation, reason: &str) -> Fault {
+    let plugin = &operation.plugin;
+    let message = format!("kctl cannot rehearse {plugin}, because {reason}");
+    Fault::new(Code::NOTHING_TO_REHEARSE, message)
+        .hint("to run the plugin alone: kctl plugin try PATH")
+}
+
+/// Moves the dry runs of a command for several plugins to one node, if any node can rehearse them
+/// all. Releases may fail only together.
 pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
     let dry_runs: Vec<_> = decisions
         .iter_mut()

@@ -7,64 +7,26 @@
 //! A running operation locks the plugin. If it is a dry run, or traffic shows harm to clients, the
 //! undo does not fail on that lock: [`obstacle_to_undo`] says how to get past the operation.
 
+mod obstacle;
+
 use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use kctl_core::state::operation::{Operation, Step, StepKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
+use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
 use crate::install::install_revision;
-use crate::{Decision, hybrid, purpose, recognize_retry, request};
+use crate::{Decision, hybrid, recognize_retry, request};
+
+pub use self::obstacle::{Obstacle, obstacle_to_undo};
 
 /// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
 const UNSPECIFIED: u32 = 0;
-
-/// Finds the revision to restore: number `to`, or by default the one before the newest.
-///
-/// `removal_hint`: the hint for an undo that would have to remove the plugin.
-fn find_revision<'a>(
-    history: &'a [Revision],
-    plugin: &str,
-    to: u32,
-    removal_hint: &str,
-) -> Result<&'a Revision, Fault> {
-    let newest = history.last().ok_or_else(|| {
-        Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history"))
-            .hint("kctl plugin list")
-    })?;
-    let found = match to {
-        UNSPECIFIED => find_undo_target(history).ok_or_else(|| {
-            let message = format!(
-                "{plugin} has no revision before {}; only a removal takes its install back",
-                newest.number
-            );
-            Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal_hint)
-        })?,
-        to => history
-            .iter()
-            .find(|revision| revision.number == to)
-            .ok_or_else(|| {
-                Fault::new(
-                    Code::REVISION_NOT_FOUND,
-                    format!("{plugin} has no revision {to}, or it is no longer kept"),
-                )
-                .hint(format!("kctl plugin history {plugin}"))
-            })?,
-    };
-    // Going back to an earlier removal would remove the plugin, but an undo only installs.
-    // The newest removal is different: undoing it installs the release that it removed.
-    if found.is_removal() && found.number != newest.number {
-        let message = format!("revision {} is a removal of {plugin}", found.number);
-        return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
-    }
-    Ok(found)
-}
 
 /// Decides on an undo, by turning it into the request that installs the earlier revision.
 pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
@@ -90,18 +52,7 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
         &hybrid::removal_hint(&sources, &group, &plugin),
     )?;
 
-    if !state.releases.contains_key(&revision.release) {
-        let message = format!(
-            "{plugin} {} of revision {} was pruned",
-            revision.version, revision.number
-        );
-        let history = SuggestedCommand::new("plugin history")
-            .arg(&plugin)
-            .group(&group);
-        let hint =
-            format!("install it from its sources, or choose another revision for --to: {history}");
-        return Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint(hint));
-    }
+    ensure_not_pruned(state, &group, &plugin, revision)?;
     let install_request = to_install_request(request, revision);
     let decision = install_revision(sources, &install_request, Some(revision.number))?;
     let Decision::Start(mut operation) = decision else {
@@ -114,6 +65,68 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
 
     add_attach_step(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
+}
+
+/// Finds the revision to restore: number `to`, or by default the one before the newest.
+///
+/// `removal_hint`: the hint for an undo that would have to remove the plugin.
+fn find_revision<'a>(
+    history: &'a [Revision],
+    plugin: &str,
+    to: u32,
+    removal_hint: &str,
+) -> Result<&'a Revision, Fault> {
+    let newest = history.last().ok_or_else(|| {
+        Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history"))
+            .hint("kctl plugin list")
+    })?;
+    let revision = match to {
+        UNSPECIFIED => find_undo_target(history).ok_or_else(|| {
+            let message = format!(
+                "{plugin} has no revision before {}; only a removal takes its install back",
+                newest.number
+            );
+            Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal_hint)
+        })?,
+        to => history
+            .iter()
+            .find(|revision| revision.number == to)
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::REVISION_NOT_FOUND,
+                    format!("{plugin} has no revision {to}, or it is no longer kept"),
+                )
+                .hint(format!("kctl plugin history {plugin}"))
+            })?,
+    };
+    // Going back to an earlier removal would remove the plugin, but an undo only installs.
+    // The newest removal is different: undoing it installs the release that it removed.
+    if revision.is_removal() && revision.number != newest.number {
+        let message = format!("revision {} is a removal of {plugin}", revision.number);
+        return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
+    }
+    Ok(revision)
+}
+
+fn ensure_not_pruned(
+    state: &ClusterState,
+    group: &GroupName,
+    plugin: &PluginName,
+    revision: &Revision,
+) -> Result<(), Fault> {
+    if !state.releases.contains_key(&revision.release) {
+        let message = format!(
+            "{plugin} {} of revision {} was pruned",
+            revision.version, revision.number
+        );
+        let history = SuggestedCommand::new("plugin history")
+            .arg(plugin)
+            .group(group);
+        let hint =
+            format!("install it from its sources, or choose another revision for --to: {history}");
+        return Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint(hint));
+    }
+    Ok(())
 }
 
 fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::InstallRequest {
@@ -142,94 +155,6 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         rehearse: false,
         drop_values: false,
     }
-}
-
-/// A running operation that locks a plugin, but must not stop its undo.
-#[derive(Debug)]
-pub enum Obstacle {
-    /// A dry run gives way to every undo.
-    DryRun(OperationId),
-    /// The operation causes the harm, so aborting it is the undo.
-    Harmful(OperationId),
-    /// The operation must be aborted before the undo can begin.
-    InTheWay(OperationId),
-    /// The operation is past its last step, so the undo waits for its end.
-    Ending(OperationId),
-}
-
-/// Decides how an undo gets past a running operation on its plugin. Returns `None` if there is no
-/// such operation, or if the undo must leave it alone, as it does while traffic shows no harm.
-pub fn obstacle_to_undo(
-    sources: ViewSources<'_>,
-    request: &v1::UndoRequest,
-) -> Result<Option<Obstacle>, Fault> {
-    let plugin = request::parse_plugin(&request.plugin)?;
-    let group = request::parse_group(&request.group)?;
-    let Some(running) = sources.state.operation_on(&group, &plugin) else {
-        return Ok(None);
-    };
-
-    // Neither a dry run nor the retry of an accepted request may abort anything.
-    let id = request::parse_request_id(&request.request_id)?;
-    let is_retry = sources.state.requests.contains_key(&id);
-    if request.dry_run || is_retry {
-        return Ok(None);
-    }
-
-    // An undo that is going to be rejected must abort nothing.
-    let validate_undo = || {
-        let state = &copy_without_lock(sources.state, &group, &plugin);
-        undo(ViewSources { state, ..sources }, request)
-    };
-    if running.policy.rehearsal_only {
-        validate_undo()?;
-        return Ok(Some(Obstacle::DryRun(running.id.clone())));
-    }
-
-    // Abort only an operation during which clients are harmed. Never abort one that itself returns
-    // to an earlier release, such as another undo.
-    let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
-    if harmed_nodes.is_empty() || running.policy.purpose.goes_back() {
-        return Ok(None);
-    }
-
-    if running.current_step().is_none() && running.phase == Phase::Progressing {
-        return Ok(Some(Obstacle::Ending(running.id.clone())));
-    }
-
-    // An abort only returns to the state before the operation. So it can take the place of the
-    // undo only if the request names no revision.
-    let causes_harm = running.kind == OperationKind::Remove
-        || harmed_nodes
-            .iter()
-            .all(|node| has_loaded_release(sources, node, running));
-    if request.to == UNSPECIFIED && (causes_harm || running.phase == Phase::RollingBack) {
-        return Ok(Some(Obstacle::Harmful(running.id.clone())));
-    }
-
-    validate_undo()?;
-    Ok(Some(Obstacle::InTheWay(running.id.clone())))
-}
-
-/// Returns a copy of the state in which no operation locks the plugin.
-fn copy_without_lock(state: &ClusterState, group: &GroupName, plugin: &PluginName) -> ClusterState {
-    let mut copy = state.clone();
-    if let Some(group) = copy.groups.get_mut(group)
-        && let Some(plugin) = group.plugins.get_mut(plugin)
-    {
-        plugin.operation = None;
-    }
-    copy
-}
-
-/// Whether the node's Kong already runs the operation's release.
-fn has_loaded_release(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
-    sources
-        .fleet
-        .status(node)
-        .and_then(|status| status.plugins.get(&operation.plugin))
-        .and_then(|plugin| plugin.loaded.as_ref())
-        .is_some_and(|release| release.digest == operation.release)
 }
 
 /// Adds the step `Attach`, which re-creates the configurations that the last removal deleted.

@@ -1,0 +1,118 @@
+//! Decides how an undo gets past an operation that is running on its plugin.
+//!
+//! A running operation locks its plugin, so an undo usually fails. There are two exceptions: the
+//! operation is only a dry run, or traffic shows that clients are being harmed.
+//!
+//! An undo returns to a *revision*, a numbered entry in the plugin's history (`request.to`).
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
+
+use crate::{purpose, request};
+use super::{UNSPECIFIED, undo};
+
+/// A running operation that locks a plugin, but must not stop its undo.
+#[derive(Debug)]
+pub enum Obstacle {
+    /// A dry run gives way to every undo.
+    DryRun(OperationId),
+    /// The operation causes the harm, so aborting it is the undo.
+    Harmful(OperationId),
+    /// The operation must be aborted before the undo can begin.
+    InTheWay(OperationId),
+    /// The operation is past its last step, so the undo waits for its end.
+    Ending(OperationId),
+}
+
+/// Decides how an undo gets past a running operation on its plugin. Returns `None` if there is no
+/// such operation, or if the undo must leave it alone, as it does while traffic shows no harm.
+pub fn obstacle_to_undo(
+    sources: ViewSources<'_>,
+    request: &v1::UndoRequest,
+) -> Result<Option<Obstacle>, Fault> {
+    let plugin = request::parse_plugin(&request.plugin)?;
+    let group = request::parse_group(&request.group)?;
+    let Some(running) = sources.state.operation_on(&group, &plugin) else {
+        return Ok(None);
+    };
+
+    // An undo aborts nothing if it is only a dry run, or the retry of an accepted request.
+    let id = request::parse_request_id(&request.request_id)?;
+    let is_retry = sources.state.requests.contains_key(&id);
+    if request.dry_run || is_retry {
+        return Ok(None);
+    }
+
+    // An undo that is going to be rejected must abort nothing.
+    let validate_undo = || {
+        let state = &copy_without_lock(sources.state, &group, &plugin);
+        undo(ViewSources { state, ..sources }, request)
+    };
+    let is_locked_by_dry_run = running.policy.rehearsal_only;
+    if is_locked_by_dry_run {
+        validate_undo()?;
+        return Ok(Some(Obstacle::DryRun(running.id.clone())));
+    }
+
+    // Abort only an operation during which clients are harmed. Never abort one that itself returns
+    // to an earlier release, such as another undo.
+    let (harmed_nodes, _) = purpose::split_by_harm(sources, running);
+    if harmed_nodes.is_empty() || running.policy.purpose.goes_back() {
+        return Ok(None);
+    }
+
+    let is_past_last_step = running.current_step().is_none();
+    if is_past_last_step && running.phase == Phase::Progressing {
+        return Ok(Some(Obstacle::Ending(running.id.clone())));
+    }
+
+    // An abort only returns to the state before the operation. So it can take the place of the
+    // undo only if the request names no revision.
+    if request.to == UNSPECIFIED && would_abort_end_harm(sources, running, &harmed_nodes) {
+        return Ok(Some(Obstacle::Harmful(running.id.clone())));
+    }
+
+    validate_undo()?;
+    Ok(Some(Obstacle::InTheWay(running.id.clone())))
+}
+
+/// Whether the running operation counts as the cause of the harm.
+fn would_abort_end_harm(
+    sources: ViewSources<'_>,
+    running: &Operation,
+    harmed_nodes: &[NodeId],
+) -> bool {
+    if running.kind == OperationKind::Remove || running.phase == Phase::RollingBack {
+        return true;
+    }
+    // Harm on a node that does not run the new release has another cause.
+    harmed_nodes
+        .iter()
+        .all(|node| has_loaded_release(sources, node, running))
+}
+
+/// Returns a copy of the state in which no operation locks the plugin.
+fn copy_without_lock(state: &ClusterState, group: &GroupName, plugin: &PluginName) -> ClusterState {
+    let mut copy = state.clone();
+    if let Some(group) = copy.groups.get_mut(group)
+        && let Some(plugin) = group.plugins.get_mut(plugin)
+    {
+        plugin.operation = None;
+    }
+    copy
+}
+
+/// Whether the node's Kong already runs the operation's release.
+fn has_loaded_release(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
+    sources
+        .fleet
+        .status(node)
+        .and_then(|status| status.plugins.get(&operation.plugin))
+        .and_then(|plugin| plugin.loaded.as_ref())
+        .is_some_and(|release| release.digest == operation.release)
+}

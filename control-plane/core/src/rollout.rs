@@ -24,6 +24,7 @@ pub mod configs;
 pub(crate) mod data_planes;
 mod database;
 pub mod detach;
+mod dispatch;
 pub mod ephemeral;
 pub mod failed_starts;
 pub mod fleet;
@@ -51,7 +52,7 @@ pub mod waves;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{PluginStatus, Stage};
+use kctl_shared::spec::{Grant, PluginStatus, Stage};
 use kctl_shared::time::Timestamp;
 
 use crate::state::command::Command;
@@ -177,7 +178,8 @@ impl<'a> PlanningRound<'a> {
             return served::plan_finish(self);
         };
 
-        // Store the report of a rehearsal before anything can end its step.
+        // A rehearsal tests the release in a temporary Kong. Store its report before anything can
+        // end its step.
         if let Some(command) = rehearsal::plan_storing_report(self, step) {
             return Some(command);
         }
@@ -209,17 +211,19 @@ impl<'a> PlanningRound<'a> {
         if let Some(command) = detach::plan_entity_work(self, step, &mut busy_nodes.appliers) {
             return Some(command);
         }
-        if step.kind == StepKind::Detach {
-            return detach::plan(self);
+        match step.kind {
+            StepKind::Detach => detach::plan(self),
+            StepKind::Attach => attach::plan(self),
+            _ => self.plan_node_step(step, busy_nodes),
         }
-        if step.kind == StepKind::Attach {
-            return attach::plan(self);
-        }
+    }
 
+    /// Plans a step in which each node acts for itself, unlike detach and attach.
+    fn plan_node_step(&mut self, step: &'a Step, busy_nodes: &mut BusyNodes) -> Option<Command> {
         // Commit new verdicts first: the checks below read only the verdicts in the replicated
         // state.
         let verdicts = self.collect_verdicts(step);
-        if let Some(command) = settle_command(self.state, operation, verdicts) {
+        if let Some(command) = settle_command(self.state, self.operation, verdicts) {
             return Some(command);
         }
 
@@ -303,100 +307,19 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
+        Some(self.end_step_command(step))
+    }
+
+    /// The command that moves the cursor, with the summary of the step that users see.
+    fn end_step_command(&self, step: &Step) -> Command {
         let summary =
             rehearsal::extend_summary(self.operation, step, barrier::summarize(self, step));
-        let checked = traffic::summary::describe_step(self, step);
-        // A removal's barrier may rest on a scan for entities. The default grant means "no scan".
-        let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)
-            .unwrap_or_default();
-        Some(self.advance_command(summary, checked, Some(scanned)))
-    }
-
-    /// Lets as many nodes act as the policy, holds and windows, and the group's other operations
-    /// allow.
-    fn plan_dispatch(
-        &mut self,
-        step: &Step,
-        reloading: &mut BTreeMap<GroupName, BTreeSet<NodeId>>,
-    ) -> Option<Command> {
-        let operation = self.operation;
-        let obstacle = batch::check_siblings_caught_up(self, step)
-            .or_else(|| limits::check_group_open(self, step.kind));
-        if let Some(waiting) = obstacle {
-            return self.wait(waiting);
-        }
-
-        let mut nodes = barrier::find_nodes_to_retry(self, step);
-        let mut new_nodes: Vec<_> = step
-            .open_nodes()
-            .filter(|(_, entry)| entry.grant.is_none())
-            .map(|(node, _)| node.clone())
-            .collect();
-
-        // Leave out held nodes before the limits apply, so that they use up no slot. Usually no
-        // node is held, and with thousands of nodes it matters to skip the lookups then.
-        if self.state.nodes.values().any(|node| node.hold.is_some()) {
-            self.remove_held_nodes(&mut nodes);
-            self.remove_held_nodes(&mut new_nodes);
-        }
-        if step.kind.reloads() {
-            let reloading = reloading.entry(operation.group.clone()).or_default();
-            new_nodes = self.limit_reloads(step, new_nodes, reloading);
-        }
-        nodes.extend(new_nodes);
-
-        (!nodes.is_empty()).then(|| Command::Dispatch {
-            operation: operation.id.clone(),
-            step: operation.cursor,
-            nodes,
-        })
-    }
-
-    /// Removes the nodes that a person has put on hold, and records a reason to wait for each.
-    fn remove_held_nodes(&mut self, nodes: &mut Vec<NodeId>) {
-        nodes.retain(|node| {
-            let hold =
-                limits::check_node_hold(node, self.state.nodes.get(node), &self.operation.id);
-            let is_free = hold.is_none();
-            self.waiting.extend(hold);
-            is_free
-        });
-    }
-
-    /// Selects the candidates that may reload now, and adds them to the group's `reloading` nodes.
-    fn limit_reloads(
-        &self,
-        step: &Step,
-        candidates: Vec<NodeId>,
-        reloading: &mut BTreeSet<NodeId>,
-    ) -> Vec<NodeId> {
-        let operation = self.operation;
-        // At most half of a group's nodes reload at the same time, whatever the policies allow.
-        let group_limit = (self.state.nodes_of(&operation.group).count() / 2).max(1);
-        let used_slots = step
-            .acting_nodes()
-            .filter(|node| rescue::is_using_slot(self, node))
-            .count();
-        // On the way back to a former release, a stuck node counts against neither limit.
-        let stuck_nodes = reloading
-            .iter()
-            .filter(|node| !rescue::is_using_slot(self, node))
-            .count();
-        let mut free_slots = operation.policy.max_parallel.saturating_sub(used_slots);
-
-        let mut selected = Vec::new();
-        for node in candidates {
-            // A node that already reloads for another operation is not counted again.
-            let has_group_room =
-                reloading.contains(&node) || reloading.len() - stuck_nodes < group_limit;
-            let has_room = free_slots > 0 && has_group_room;
-            // A reload that takes a harmful release away may exceed both limits.
-            if has_room || traffic::is_urgent(self, step, &node) {
-                free_slots = free_slots.saturating_sub(1);
-                reloading.insert(node.clone());
-                selected.push(node);
-            }
-        }
-        selected
+        let traffic_summary = traffic::summary::describe_step(self, step);
+        // Some barriers of a removal rest on a scan for entities. The command names that scan's
+        // grant, so that `apply` can reject it if the scan is out of date.
+        let no_scan = Grant::default();
+        let scan_grant = fence::required_scan(self.state, self.operation, self.operation.cursor)
+            .unwrap_or(no_scan);
+        self.advance_command(summary, traffic_summary, Some(scan_grant))
     }
 }

@@ -82,12 +82,7 @@ pub(crate) fn check_siblings_caught_up(
 
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
-        .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
-        // Avoid a deadlock. With older members, the node that deletes configurations takes its
-        // tasks by plugin name, so a sibling in its queue may be waiting for this operation.
-        .filter(|other| {
-            entity_queue::is_ordered(round.state) || !is_queued_for_applier(round, other)
-        })
+        .filter(|other| can_wait_for(round, other))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, \
@@ -97,19 +92,32 @@ pub(crate) fn check_siblings_caught_up(
     Some(waiting_on_batch(operation, message))
 }
 
+/// Whether the sibling can catch up while this operation waits.
+fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
+    if !matches!(sibling.phase, Phase::Progressing | Phase::Paused) {
+        return false;
+    }
+    if entity_queue::is_ordered(round.state) {
+        return true;
+    }
+    // With older members, the node that deletes configurations takes its tasks by plugin name. A
+    // sibling in its queue may then be waiting for this operation, which would be a deadlock.
+    !is_queued_for_applier(round, sibling)
+}
+
 /// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That
 /// must wait like a wave, because a sibling's preflight may need the files.
 fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
     step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
 }
 
-/// How far an operation has got. The order is: staging, the preflight, then each wave. The derived
-/// comparison gives that order, because it looks at `wave` first.
+/// How far an operation has got, the earliest first.
 #[derive(PartialEq, PartialOrd)]
-struct Position {
-    /// 0 before the first wave.
-    wave: u32,
-    is_at_preflight: bool,
+enum Position {
+    /// It places the files, or deletes the configurations.
+    Preparing,
+    Preflight,
+    Wave(u32),
 }
 
 impl Position {
@@ -123,14 +131,13 @@ impl Position {
         {
             return None;
         }
-        Some(Self {
-            wave: if counts_as_wave(operation, current) {
-                // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
-                current.wave.max(1)
-            } else {
-                0
-            },
-            is_at_preflight: current.kind == StepKind::Preflight,
+        Some(if counts_as_wave(operation, current) {
+            // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
+            Self::Wave(current.wave.max(1))
+        } else if current.kind == StepKind::Preflight {
+            Self::Preflight
+        } else {
+            Self::Preparing
         })
     }
 }

@@ -16,6 +16,8 @@
 //!
 //! After the cluster was restored from a backup, agents only compare.
 
+mod explain;
+
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::name::{GroupName, NodeId};
@@ -25,10 +27,11 @@ use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{self, Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
-use super::waiting::WaitingOn;
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended_plugins};
 use crate::state::model::{ClusterState, Node};
+
+pub use self::explain::explain_wait;
 
 /// Plans the next commands for each group whose configurations need some.
 pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
@@ -229,92 +232,5 @@ fn is_making_progress(report: &ConfigReport) -> bool {
         // An agent that has just started gets its lease with the first heartbeat.
         Some(obstacle) => obstacle.code == Code::LEASE_LOST,
         None => report.pending > 0,
-    }
-}
-
-/// Why the newest revision is not in Kong yet, or why its watch goes on.
-pub fn explain_wait(
-    state: &ClusterState,
-    fleet: &Fleet,
-    now: Timestamp,
-    group: &GroupName,
-    configs: &Configs,
-) -> Option<WaitingOn> {
-    if let Some(Progress::Open(waiting)) =
-        revision::evaluate_watch(state, fleet, now, group, configs.newest()?)
-    {
-        return Some(waiting);
-    }
-    let newest = configs.newest()?;
-    if newest.applied.is_some() {
-        return None;
-    }
-    let waiting = |node: Option<&NodeId>, reason: Code, message: String| WaitingOn {
-        node: node.cloned(),
-        reason,
-        message,
-        since: newest.at,
-    };
-
-    // Holds come first: they block the write whatever the nodes report.
-    if state.is_group_held(group) {
-        let message = format!("group {group} is held; to continue: kctl group unhold {group}");
-        return Some(waiting(None, Code::GROUP_HELD, message));
-    }
-    if configs.in_files
-        && let Some((node, _)) = state
-            .staying_nodes_of(group)
-            .find(|(_, node)| node.hold.is_some())
-    {
-        let message = format!("node {node} is held; to continue: kctl node unhold {node}");
-        return Some(waiting(Some(node), Code::NODE_HELD, message));
-    }
-
-    // Without an applier that can write, say whether another node can take over.
-    let Some((applier, _)) = configs
-        .applier
-        .as_ref()
-        .filter(|(node, _)| fleet.can_write_configs(node, now))
-    else {
-        if state
-            .staying_nodes_of(group)
-            .any(|(node, _)| fleet.can_write_configs(node, now))
-        {
-            let message = "a node is about to write the configurations".to_owned();
-            return Some(waiting(None, Code::IN_PROGRESS, message));
-        }
-        let message = format!("no node of group {group} with a running Admin API can be reached");
-        return Some(waiting(None, Code::ADMIN_API_UNREACHABLE, message));
-    };
-
-    // Report on a node that has not finished, or on the applier if all have.
-    let node = writers(state, group, configs)
-        .find(|node| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done))
-        .unwrap_or(applier);
-    let report = report_of(state, fleet, configs, node);
-    if let Some(report) = report
-        && report.is_done()
-        && let Some(plane) =
-            data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
-    {
-        return Some(waiting(plane.node, data_planes::BEHIND, plane.message));
-    }
-    if let Some(why) = report.and_then(|report| report.waiting.as_ref()) {
-        return Some(waiting(Some(node), why.code.clone(), why.message.clone()));
-    }
-    let message = describe_writing(node, report);
-    Some(waiting(Some(node), Code::IN_PROGRESS, message))
-}
-
-/// Describes the progress of a node that is writing without any obstacle.
-fn describe_writing(node: &NodeId, report: Option<&ConfigReport>) -> String {
-    // The number of pending configurations is known only after the first scan.
-    let pending = report
-        .filter(|report| report.scans > 0)
-        .map(|report| report.pending);
-    match pending {
-        None => format!("{node} compares the configurations"),
-        Some(0) => format!("{node} checks the result"),
-        Some(left) => format!("{node} is writing configurations; {left} left"),
     }
 }

@@ -26,6 +26,7 @@ use crate::state::command::Command;
 use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, find_unwanted_plugins};
 use crate::state::maintenance::known_since;
 use crate::state::model::{ClusterState, Node, NodeFacts};
+use crate::state::operation::Operation;
 use crate::state::target::Target;
 
 /// How many nodes may vanish in a wave in addition to `max_failures`. A single loss is often
@@ -189,8 +190,8 @@ fn plan_node_expiry(
     } else if is_excused {
         return None;
     } else {
-        // An absent node has probably ended, so missing it does not make an operation partial.
-        // Members below feature level 4 cannot store that.
+        // An *absent* node has probably ended, so an operation that skips it still counts as
+        // complete. Members below feature level 4 cannot store that.
         EphemeralChange::Excuse {
             start: start(),
             is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
@@ -204,10 +205,12 @@ fn plan_node_expiry(
 
 /// Returns the failure of an operation that has lost too many ephemeral nodes to go on.
 pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
-    let state = round.state;
-    let operation = round.operation;
+    find_vanished_nodes_failure(round.operation)
+        .or_else(|| find_no_nodes_failure(round.state, round.operation))
+}
 
-    // The release may be what kills the nodes.
+/// Fails the operation if so many nodes have vanished that the release may be what kills them.
+fn find_vanished_nodes_failure(operation: &Operation) -> Option<Failure> {
     let vanished = operation.vanished();
     let max_failures = operation.policy.max_failures;
     if vanished.len() > max_failures.saturating_add(VANISHED_BY_CHANCE) {
@@ -219,7 +222,11 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
         );
         return Some(Failure::new(Code::KONG_DOWN, message));
     }
+    None
+}
 
+/// Fails an operation that has no node left to verify its release, unless a new one may arrive.
+fn find_no_nodes_failure(state: &ClusterState, operation: &Operation) -> Option<Failure> {
     if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }

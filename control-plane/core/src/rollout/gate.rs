@@ -34,17 +34,13 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Pass;
     }
 
-    // The checks guard the next step, so the last wave has none. A wave that loads no release is
-    // checked only if the policy asks for a bake.
-    let loads_release = step.kind == StepKind::Enable;
-    let has_next_step = cursor + 1 < operation.steps.len();
-    if has_next_step && (loads_release || operation.policy.bake_ms > 0) {
+    if needs_health_check(operation, step) {
         let WaveHealth {
             failures,
             mut waits,
         } = assess_wave(round, step);
         // A removal must succeed on every node, so it waits instead of failing one.
-        if !failures.is_empty() && loads_release {
+        if !failures.is_empty() && step.kind == StepKind::Enable {
             let fail_nodes = round.fail_verified_nodes_command(failures);
             return WaveGate::Propose(fail_nodes);
         }
@@ -62,6 +58,16 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Propose(round.pause_command(cause, failed_node));
     }
     WaveGate::Pass
+}
+
+fn needs_health_check(operation: &Operation, wave: &Step) -> bool {
+    // The check guards the next step, so the last step has none.
+    let has_next_step = operation.cursor + 1 < operation.steps.len();
+    if !has_next_step {
+        return false;
+    }
+    // A wave that loads no release is checked only if the policy asks for a bake.
+    wave.kind == StepKind::Enable || operation.policy.bake_ms > 0
 }
 
 /// Returns the wait for the end of the *bake*, the time for which a wave has to stay healthy.

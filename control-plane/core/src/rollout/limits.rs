@@ -12,7 +12,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Purpose, Stage};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus, Purpose, Stage};
 
 use super::fleet::{Fleet, current_report};
 use super::proof;
@@ -153,8 +153,9 @@ pub fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
 
 /// For a node that keeps its plugins: says why it may be forgotten, or `None` if it may not yet.
 fn prove_plugins_handed_over(grant: Grant, status: &NodeStatus) -> Option<String> {
-    let is_handed_over =
-        status.observed_generation >= grant.index && find_need_for_agent(status).is_none();
+    // The generation of the spec that the agent follows is a log index too.
+    let has_seen_instruction = status.observed_generation >= grant.index;
+    let is_handed_over = has_seen_instruction && find_need_for_agent(status).is_none();
     is_handed_over.then(|| "it keeps its plugins, and its agent no longer manages them".into())
 }
 
@@ -166,10 +167,17 @@ fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     if status.kong.state == KongState::Down {
         return Some("no Kong runs there; its files were left in place".into());
     }
-    let is_empty = status.plugins.values().all(|plugin| {
-        let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
-        let was_installed_by_others = proof::is_foreign(plugin);
-        plugin.grant == grant && plugin.staged.is_empty() && (is_absent || was_installed_by_others)
-    });
-    is_empty.then(|| NOTHING_LEFT.into())
+    let mut plugins = status.plugins.values();
+    let are_all_removed = plugins.all(|plugin| plugin.grant == grant && is_removed(plugin));
+    are_all_removed.then(|| NOTHING_LEFT.into())
+}
+
+fn is_removed(plugin: &PluginStatus) -> bool {
+    let has_files_of_kctl = !plugin.staged.is_empty();
+    if has_files_of_kctl {
+        return false;
+    }
+    // A copy that others have installed may stay.
+    let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
+    is_absent || proof::is_foreign(plugin)
 }

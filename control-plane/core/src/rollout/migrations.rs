@@ -45,7 +45,7 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
             return false;
         }
         for (plugin, digest) in &releases_with_migrations {
-            if !has_no_other_release(state, fleet, now, id, other, plugin, digest) {
+            if may_run_other_release(state, fleet, now, id, other, plugin, digest) {
                 return false;
             }
         }
@@ -65,9 +65,9 @@ fn is_on_same_database(node: &Node, other: &Node) -> bool {
     other.group == node.group || (!datastore.is_empty() && other.facts.datastore == *datastore)
 }
 
-/// Whether the node neither should run nor does run another release of `plugin` than `digest`. Only
-/// a live agent can confirm that.
-fn has_no_other_release(
+/// Whether the node runs another release of `plugin` than `digest`, or is about to. Only a live
+/// agent can rule that out.
+fn may_run_other_release(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
@@ -77,15 +77,17 @@ fn has_no_other_release(
     digest: &Digest,
 ) -> bool {
     let Some(report) = current_report(Some(record), fleet.reports.get(node)) else {
-        return false;
+        return true;
     };
+    if fleet.liveness(node, now) != Liveness::Live {
+        return true;
+    }
     let wanted = state
         .plugin(&record.group, plugin)
         .filter(|installed| installed.target.includes(node))
         .and_then(|installed| installed.release);
-    fleet.liveness(node, now) == Liveness::Live
-        && wanted.is_none_or(|wanted| wanted == *digest)
-        && is_running_only(&report.status, plugin, wanted, digest)
+    let wants_other_release = wanted.is_some_and(|wanted| wanted != *digest);
+    wants_other_release || !is_running_only(&report.status, plugin, wanted, digest)
 }
 
 /// Whether the release has migrations. A release that the catalogue has forgotten may have some.

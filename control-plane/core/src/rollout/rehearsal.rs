@@ -1,4 +1,4 @@
-//! Chooses the node that rehearses an upgrade, and keeps the preflight step open for its report.
+//! Assigns the rehearsal of an upgrade to a node, and keeps the preflight step open for its report.
 //!
 //! A *rehearsal* sends the same requests through the former and the new release, in temporary
 //! (*scratch*) Kongs. It is part of the *preflight*, the step that tests a release before any node
@@ -8,156 +8,29 @@
 //! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
 //! drops out afterwards.
 
+mod choice;
+
 use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::rehearsal_text::describe_failure;
-use kctl_shared::spec::{Failure, KongFacts, KongRole, NodeStatus};
-use kctl_shared::time::Timestamp;
+use kctl_shared::spec::Failure;
 
-use super::fleet::{Fleet, Liveness};
+use super::fleet::Liveness;
 use super::on_failure::pause_or_roll_back;
 use super::round::{PlanningRound, WaveGate};
 use super::{batch, limits, runbook};
 use crate::state::batch::siblings;
 use crate::state::command::Command;
-use crate::state::model::ClusterState;
 use crate::state::operation::{
     Intervention, OnFailure, Operation, Rehearsal, Rehearser, RequestKey, Step, StepKind,
     TrafficCheck, Verdict,
 };
 
+pub use self::choice::{Obstacle, choose_node, runs_former_release};
+
 /// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
 const UNCOUNTED_CONFIGS: u32 = 0;
-
-/// Why a node cannot rehearse. The further down, the closer the node is to being able.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
-    Unavailable,
-    OtherRelease,
-    OldAgent,
-}
-
-impl Obstacle {
-    /// Continues "not rehearsed, because", if no node does better.
-    pub fn reason(self) -> &'static str {
-        match self {
-            Self::Unavailable => "no node with a running Kong is available",
-            Self::OtherRelease => "no available node runs the former release",
-            Self::OldAgent => "the agents run an older kctl",
-        }
-    }
-}
-
-/// How well a Kong suits a rehearsal, the best first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Suitability {
-    /// It can list the routes, and has the settings with which clients are served.
-    ProxyWithAdminApi,
-    ControlPlane,
-    Other,
-}
-
-impl Suitability {
-    fn of(kong: &KongFacts) -> Self {
-        match kong.role {
-            _ if !kong.has_admin_api => Self::Other,
-            KongRole::DataPlane => Self::Other,
-            KongRole::ControlPlane => Self::ControlPlane,
-            _ => Self::ProxyWithAdminApi,
-        }
-    }
-}
-
-/// Orders the nodes that can rehearse, the best first. Earlier fields weigh more.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    /// How many rehearsals of the batch went to another node, or cannot run on this one.
-    missed_rehearsals: usize,
-    suitability: Suitability,
-    /// Some preflight of the batch would otherwise start no scratch Kong on this node.
-    needs_extra_scratch_kong: bool,
-}
-
-impl Rank {
-    fn of(
-        node: &NodeId,
-        status: &NodeStatus,
-        operation: &Operation,
-        siblings: &[&Operation],
-    ) -> Self {
-        let is_missed = |sibling: &Operation| match &sibling.rehearsal {
-            Some(Rehearsal::Due) => {
-                !sibling.target.includes(node) || !runs_former_release(sibling, status)
-            }
-            Some(Rehearsal::Running(rehearser)) => rehearser.node != *node,
-            Some(Rehearsal::Finished { .. }) | None => false,
-        };
-        let mut batch = siblings.iter().copied().chain([operation]);
-        Self {
-            missed_rehearsals: siblings.iter().filter(|sibling| is_missed(sibling)).count(),
-            suitability: Suitability::of(&status.kong),
-            needs_extra_scratch_kong: !batch.all(|part| part.needs_scratch_kong_on(node)),
-        }
-    }
-}
-
-/// Chooses the best of `nodes`. If possible, the `siblings` in the operation's batch get the same
-/// one, because releases may fail only together.
-///
-/// # Errors
-/// The obstacle of the node that came closest.
-pub fn choose_node<'a>(
-    state: &ClusterState,
-    fleet: &Fleet,
-    now: Timestamp,
-    operation: &Operation,
-    siblings: &[&Operation],
-    nodes: impl Iterator<Item = &'a NodeId>,
-) -> Result<&'a NodeId, Obstacle> {
-    let assess = |node: &NodeId| {
-        let is_available = fleet.is_kong_running(node, now) && !state.is_held(node);
-        if !is_available {
-            return Err(Obstacle::Unavailable);
-        }
-        let status = fleet.status(node).ok_or(Obstacle::Unavailable)?;
-        if !runs_former_release(operation, status) {
-            return Err(Obstacle::OtherRelease);
-        }
-        if fleet.level(node) < Some(Level::FIVE) {
-            return Err(Obstacle::OldAgent);
-        }
-        Ok(Rank::of(node, status, operation, siblings))
-    };
-
-    let mut closest = Obstacle::Unavailable;
-    let mut candidates = Vec::new();
-    for node in nodes {
-        match assess(node) {
-            Ok(rank) => candidates.push((rank, node)),
-            Err(obstacle) => closest = closest.max(obstacle),
-        }
-    }
-    let (_, best) = candidates.into_iter().min().ok_or(closest)?;
-    Ok(best)
-}
-
-/// Whether the node runs the code that the operation replaces: kctl's former release, or else a
-/// different copy that was installed by hand.
-pub fn runs_former_release(operation: &Operation, status: &NodeStatus) -> bool {
-    let Some(previous) = operation.previous else {
-        return status
-            .found
-            .iter()
-            .any(|copy| copy.plugin == operation.plugin && copy.digest != Some(operation.release));
-    };
-    status
-        .plugins
-        .get(&operation.plugin)
-        .and_then(|plugin| plugin.loaded.as_ref())
-        .is_some_and(|loaded| loaded.digest == previous)
-}
 
 /// Gives the rehearsal to a node, if it needs one and the best one is free.
 pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
@@ -188,8 +61,10 @@ pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Opt
     Some(conclude_command(round, Some(rehearser), report))
 }
 
-/// Stops an operation for which no failed node is left to do so: the node of a failed rehearsal
-/// was excused or has gone, or a dry run has lost its only node.
+/// Rolls back if the rehearsal has failed, or if a dry run has lost its only node.
+///
+/// Usually a failed rehearsal fails its node, which stops the operation before this rule runs. This
+/// rule covers a node that has been skipped or has left since.
 pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     // `Unstage` only deletes the files afterwards, so it may have no nodes.
@@ -201,9 +76,14 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
             "the node of the rehearsal has left; repeat the command",
         )
     } else {
-        describe_failure(&operation.plugin, rehearsal_in(round, step)?.report()?)?
+        let report = rehearsal_in(round, step)?.report()?;
+        describe_failure(&operation.plugin, report)?
     };
-    (!step.has_open_nodes()).then(|| pause_or_roll_back(round, OnFailure::Rollback, failure, None))
+    if step.has_open_nodes() {
+        return None;
+    }
+    let failed_node = None;
+    Some(pause_or_roll_back(round, OnFailure::Rollback, failure, failed_node))
 }
 
 /// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.
@@ -235,19 +115,19 @@ pub(super) fn plan_abort_of_held_dry_run(
     })
 }
 
-/// Continues "not rehearsed, because", if an operation
-/// [`began_before_members_could_rehearse`].
+/// The reason that users see if an operation [`began_before_members_could_rehearse`].
 pub const OLDER_MEMBER: &str = "a member ran an older kctl";
 
-/// Whether the upgrade has no rehearsal only because it began below feature level 5. It could not
-/// even store that.
+/// Whether the upgrade has no rehearsal only because it began below feature level 5. The state
+/// does not record that, so this infers it: a rehearsal was expected, but none is stored.
 pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
-    operation.rehearsal.is_none()
-        && operation
-            .previous
-            .is_some_and(|previous| previous != operation.release)
-        && operation.undo_to.is_none()
-        && operation.policy.traffic == TrafficCheck::Enforce
+    let replaces_release = operation
+        .previous
+        .is_some_and(|previous| previous != operation.release);
+    let is_undo = operation.undo_to.is_some();
+    let is_expected =
+        replaces_release && !is_undo && operation.policy.traffic == TrafficCheck::Enforce;
+    is_expected && operation.rehearsal.is_none()
 }
 
 /// Notes a missing rehearsal in the `summary` of the preflight, which every level can store.
@@ -261,9 +141,12 @@ pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String
 
 /// Keeps the barrier closed until there is a report. All nodes have their verdicts by now.
 pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
-    let Some(rehearsal) = rehearsal_in(round, step).filter(|it| it.report().is_none()) else {
+    let Some(rehearsal) = rehearsal_in(round, step) else {
         return WaveGate::Pass;
     };
+    if rehearsal.report().is_some() {
+        return WaveGate::Pass;
+    }
     // The chosen node has finished its preflight without a report, so none will come.
     if !rehearsal.needs_node(step) {
         let report =

@@ -1,7 +1,7 @@
 //! Keeps a single node from delaying a *rescue*: a rollback, an abort, or an undo that ends harm.
 //!
 //! A rescue waits only where it would lose data, keep Kong from starting, or override a person's
-//! hold (I24). So the leader
+//! hold. So the leader
 //!
 //! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
 //!   release, and each agent deletes the files as soon as it can;
@@ -57,7 +57,8 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
         .open_nodes()
         .find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
     let what = Intervention::Excuse { node: node.clone() };
-    // `apply` would reject the excuse in both cases.
+    // `apply` would reject an excuse of the last node, or one that the operation has no room to
+    // store.
     if operation.is_last_unexcused_node(node) || !has_room_for(round.state, operation, &what) {
         return None;
     }

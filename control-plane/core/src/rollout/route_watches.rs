@@ -1,4 +1,4 @@
-//! Derives which routes a node reports: those of each change in progress that it serves.
+//! Derives a node's *watches*: for each change in progress, the routes whose traffic it reports.
 //!
 //! Unchanged nodes report them too, because changed nodes are compared with them. This is soft
 //! state: it is no part of a spec, and agents do not store it.
@@ -97,13 +97,6 @@ pub fn list_changes<'a>(
     };
     let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
     let is_hybrid = !cluster.is_empty();
-    // Configurations reach the whole hybrid cluster of the node that writes them. After an
-    // election, that node may report later than this one, whose watch must not end meanwhile.
-    let is_in_same_cluster = |applier: &NodeId| {
-        fleet
-            .status(applier)
-            .is_none_or(|status| status.kong.cluster == cluster)
-    };
 
     let mut changes = Vec::new();
     for (name, group) in &state.groups {
@@ -111,37 +104,48 @@ pub fn list_changes<'a>(
         if !is_own_group && !is_hybrid {
             continue;
         }
+        let gets_configs_of = |applier: Option<&NodeId>| {
+            is_own_group || applier.is_some_and(|applier| may_be_in_cluster(fleet, applier, cluster))
+        };
+
         for operation in list_checked_operations(state, group) {
-            let applier = find_applier_or_peer(operation);
-            let subject = match operation.kind {
-                OperationKind::Remove
-                    if is_own_group || applier.is_some_and(is_in_same_cluster) =>
-                {
-                    Subject::Removal(operation)
-                }
-                _ if is_own_group && has_reached(operation, node) => Subject::Release(operation),
-                _ => continue,
+            let is_removal = operation.kind == OperationKind::Remove;
+            let subject = if is_removal && gets_configs_of(find_applier_or_peer(operation)) {
+                Subject::Removal(operation)
+            } else if is_own_group && !awaits_first_step(operation, node) {
+                Subject::Release(operation)
+            } else {
+                continue;
             };
             let key = operation_key(operation);
             changes.push(WatchedChange { key, subject });
         }
 
         let applier = group.configs.applier.as_ref().map(|(node, _)| node);
-        if is_own_group || applier.is_some_and(is_in_same_cluster) {
+        if gets_configs_of(applier) {
             changes.extend(find_checked_revision(name, group));
         }
     }
     changes
 }
 
-/// Whether the operation has told the node to act. Until then the node needs no watch. It gets that
-/// with its first spec, which saves a round of messages to all nodes.
-fn has_reached(operation: &Operation, node: &NodeId) -> bool {
+/// Whether the applier's Kong may belong to the hybrid `cluster`.
+fn may_be_in_cluster(fleet: &Fleet, applier: &NodeId, cluster: &str) -> bool {
+    match fleet.status(applier) {
+        Some(status) => status.kong.cluster == cluster,
+        // After an election, a watch must not end just because the applier has not reported yet.
+        None => true,
+    }
+}
+
+/// Whether the node has yet to be told to begin the operation's first step. The watch can then go
+/// out with that instruction, which saves a round of messages to all nodes.
+fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
     let first_entry = operation
         .steps
         .first()
         .and_then(|step| step.nodes.get(node));
-    operation.cursor > 0 || first_entry.is_none_or(|entry| entry.grant.is_some())
+    operation.cursor == 0 && first_entry.is_some_and(|entry| entry.grant.is_none())
 }
 
 /// An operation has no applier at its very start and end. Another of its nodes stands in then.

@@ -234,13 +234,14 @@ fn sort_by_admin_api(
     nodes: &[NodeId],
     admin_nodes: AdminNodes,
 ) -> Vec<NodeId> {
-    let mut order = nodes.to_vec();
-    // The sort is stable, and puts `false` first.
-    order.sort_by_key(|node| match admin_nodes {
-        AdminNodes::First => !has_admin_api(&state.nodes, node),
-        AdminNodes::Last => has_admin_api(&state.nodes, node),
-    });
-    order
+    let (with_api, without_api): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .cloned()
+        .partition(|node| has_admin_api(&state.nodes, node));
+    match admin_nodes {
+        AdminNodes::First => with_api.into_iter().chain(without_api).collect(),
+        AdminNodes::Last => without_api.into_iter().chain(with_api).collect(),
+    }
 }
 
 /// Splits `nodes` into steps of the sizes in `waves`. A wave that would have nodes both with and

@@ -37,13 +37,7 @@ const UNKNOWN_CONFIGS: &str = "";
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
 pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
-    // An attach step has re-created entities, which the workers have yet to get.
-    let attach = operation
-        .steps
-        .last()
-        .filter(|step| step.kind == StepKind::Attach);
-    if let Some(waiting) = attach.and_then(|step| check_group_propagation(round, step.finished_at?))
-    {
+    if let Some(waiting) = check_recreated_entities(round) {
         return round.wait(waiting);
     }
 
@@ -56,6 +50,15 @@ pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
         }),
         Err(waiting) => round.wait(waiting),
     }
+}
+
+/// Returns the wait for Kong's workers, if the last step has re-created entities only moments ago.
+fn check_recreated_entities(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    let last_step = round.operation.steps.last()?;
+    if last_step.kind != StepKind::Attach {
+        return None;
+    }
+    check_group_propagation(round, last_step.finished_at?)
 }
 
 /// Collects the plugin's managed configurations that clients do not get, by id. Returns a reason to
@@ -161,12 +164,13 @@ fn find_unpropagated_write(
     node: &NodeId,
     report: &ConfigReport,
 ) -> Option<Failure> {
-    // `healed` is the last write that made Kong match the stored configurations again, although
-    // these had not changed.
+    // To *heal* is to write the stored configurations again, because Kong's differ from them.
     let node_time = report.healed.as_ref()?.at;
-    // The time of that write is on the node's clock.
-    let written_at = NodeTraffic::of(round.fleet, node)
-        .map_or(node_time, |traffic| traffic.uncapped_leader_time(node_time));
+    // Convert from the node's clock to the leader's. Traffic reports give the offset between them.
+    let written_at = match NodeTraffic::of(round.fleet, node) {
+        Some(traffic) => traffic.uncapped_leader_time(node_time),
+        None => node_time,
+    };
     check_group_propagation(round, written_at)
         .map(|waiting| Failure::new(waiting.reason, waiting.message))
 }

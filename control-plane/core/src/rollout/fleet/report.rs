@@ -1,0 +1,139 @@
+//! An agent's latest report, as the leader keeps it in memory.
+//!
+//! An agent talks to the leader over one gRPC *stream*. An *entity task* tells it to scan, delete
+//! or re-create a plugin's configurations in Kong, which it may do only while it has a lease.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+
+use kctl_shared::certificate::CertificateReport;
+use kctl_shared::level::Level;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{KongLibraries, NodeStatus, PluginStatus};
+use kctl_shared::time::Timestamp;
+
+/// An agent's latest status, and what the leader has noted about the agent over time.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AgentReport {
+    pub status: NodeStatus,
+    /// Number of the agent start that sent the report.
+    pub boot: u64,
+    /// Latest sign of life on the node's stream.
+    pub last_seen: Timestamp,
+    /// When the node's latest stream ended.
+    pub closed_at: Option<Timestamp>,
+    /// The end of the agent's lease for an entity task, assuming that the last renewal reached it.
+    pub lease_until: Timestamp,
+    /// Since when the entity task's scans have been empty.
+    pub empty_since: Option<Timestamp>,
+    /// Since when its Kong has been down or not ready. A database outage does not count.
+    pub unhealthy_since: Option<Timestamp>,
+    /// When its Kong last lost its database, or got it back.
+    pub database_changed_at: Timestamp,
+    /// When the newest traffic figures arrived, by this member's clock.
+    pub measured_at: Timestamp,
+    pub build: AgentBuild,
+    pub certificate: Option<CertificateReport>,
+    /// The Lua libraries that come with its Kong. Nodes with the same version of Kong share one
+    /// copy.
+    pub shipped: Option<Arc<KongLibraries>>,
+    /// The version that its Kong reported last, while the status has none.
+    pub former_kong_version: Option<Box<str>>,
+}
+
+/// The version of an agent, as it introduced itself.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AgentBuild {
+    /// Shared: thousands of agents have the same.
+    pub version: Arc<str>,
+    /// The feature level that the agent announced. Agents of version 0.1.0 announce none.
+    pub level: Option<Level>,
+    /// The agent runs in Kong's container, so an agent that stays away means that Kong is not
+    /// running.
+    pub is_supervised: bool,
+}
+
+impl AgentReport {
+    /// The agent's feature level. The two builds of 0.1.0 do not announce one, so it is inferred
+    /// from their status. It is `None` until such an agent has sent a complete status.
+    pub fn level(&self) -> Option<Level> {
+        let supports_managed_configs = self.status.configures;
+        let is_status_complete = !self.status.spec_hash.is_empty();
+        if self.build.level.is_some() {
+            self.build.level
+        } else if supports_managed_configs {
+            Some(Level::TWO)
+        } else if is_status_complete {
+            Some(Level::ONE)
+        } else {
+            None
+        }
+    }
+
+    /// The last known version of the node's Kong. A status has none while the Admin API does not
+    /// answer, as during a restart.
+    pub fn kong_version(&self) -> &str {
+        self.former_kong_version
+            .as_deref()
+            .unwrap_or(&self.status.kong.version)
+    }
+
+    /// Stores a new status, and since when the node's Kong has not been serving.
+    pub fn set_status(&mut self, status: NodeStatus, now: Timestamp) {
+        let has_database = status.database_outage().is_none();
+        let had_database = self.status.database_outage().is_none();
+        if has_database != had_database {
+            self.database_changed_at = now;
+        }
+
+        // A Kong without its database is not ready, but that does not count as unhealthy.
+        if has_database && !status.kong.is_healthy() {
+            self.unhealthy_since.get_or_insert(now);
+        } else {
+            self.unhealthy_since = None;
+        }
+
+        self.former_kong_version = if status.kong.version.is_empty() {
+            Some(self.kong_version().into())
+        } else {
+            None
+        };
+
+        if traffic_measured_until(&status) != traffic_measured_until(&self.status) {
+            self.measured_at = now;
+        }
+        self.status = status;
+    }
+}
+
+fn traffic_measured_until(status: &NodeStatus) -> Option<Timestamp> {
+    Some(status.traffic.as_ref()?.timeline.until)
+}
+
+/// Keeps one copy of equal reports: in a large fleet, most nodes report the same at any time.
+#[derive(Debug, Default)]
+pub struct ReportInterner<T = PluginStatuses>(VecDeque<Weak<T>>);
+
+type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
+
+/// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways
+/// at once.
+const MAX_INTERNED_REPORTS: usize = 16;
+
+impl<T: PartialEq> ReportInterner<T> {
+    /// The shared copy of an equal recent report if there is one, else the given report.
+    pub fn share(&mut self, report: Arc<T>) -> Arc<T> {
+        for index in 0..self.0.len() {
+            if let Some(existing) = self.0[index].upgrade()
+                && existing == report
+            {
+                // The latest report is the most likely one to come again.
+                self.0.swap(0, index);
+                return existing;
+            }
+        }
+        self.0.push_front(Arc::downgrade(&report));
+        self.0.truncate(MAX_INTERNED_REPORTS);
+        report
+    }
+}

@@ -45,13 +45,14 @@ impl<'a> JudgedNode<'a> {
 
     /// Whether the agent could assign the answers to routes.
     pub fn counts_by_route(&self) -> bool {
-        self.has_statuses()
-            && self
-                .routes
-                .is_some_and(|routes| routes.watched.unknown.is_none())
+        let Some(routes) = self.routes else {
+            return false;
+        };
+        let why_routes_are_unknown = &routes.watched.unknown;
+        self.has_statuses() && why_routes_are_unknown.is_none()
     }
 
-    /// Lists the routes whose past promises enough requests for a verdict within `ms`.
+    /// Lists the routes that, at their former rate, get enough requests for a verdict within `ms`.
     pub fn list_steady_routes(
         &self,
         ms: u64,
@@ -99,9 +100,11 @@ impl<'a> JudgedNode<'a> {
             watched_ms,
             now,
         };
-        let mut findings = self.findings.iter();
-        let is_harm_suspected =
-            || findings.any(|finding| finding.awaits_route() && is_relevant(finding.harm));
+        let is_harm_suspected = || {
+            self.findings
+                .iter()
+                .any(|finding| finding.awaits_route() && is_relevant(finding.harm))
+        };
         watch.is_open(is_harm_suspected)
     }
 }

@@ -134,6 +134,7 @@ impl<'a> ReleaseTraffic<'a> {
         if !has_earlier_wave_seen_routes {
             return WatchLength::Full;
         }
+        // A *steady* route has enough regular requests to be judged within a full watch.
         let mut steady_routes = node.list_steady_routes(ROUTE_WATCH_MS);
         if steady_routes.all(|(key, _)| self.was_checked_in_earlier_wave(key)) {
             WatchLength::Brief
@@ -146,7 +147,8 @@ impl<'a> ReleaseTraffic<'a> {
         self.list_routes_of_earlier_waves()
             .any(|(routes, loaded_at)| match routes.listed.get(key) {
                 Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
-                // An agent with too many routes leaves out those whose answers have not changed.
+                // An agent with too many routes omits those whose answers have not changed. A
+                // route that is missing from such a report counts as checked.
                 None => routes.omits_routes,
             })
     }

@@ -110,22 +110,30 @@ pub(in crate::rollout) fn check_watch_after_detach(
     if round.operation.entities.is_empty() {
         return None;
     }
-    for mut judged in judge_nodes(round, changed_at) {
-        let traffic = judged.traffic;
-        let effective_at = deleted_at.plus_ms(traffic.report.config_delay_ms);
-        // `judge_nodes` counts from the start of the removal, but this wait counts from the
-        // deletion.
-        judged.served_at = effective_at;
-        let watched_ms = round.now.since(effective_at);
-        // Harm on a route is only reported, so a suspicion does not extend the wait.
-        let extends_wait = |_suspected: Harm| false;
-        if is_watch_open(&traffic, changed_at, effective_at, round.now)
-            || judged.awaits_routes(WatchLength::Full, watched_ms, round.now, extends_wait)
-        {
-            return Some(waiting_on_traffic(round, traffic.node, deleted_at));
+    for judged in judge_nodes(round, changed_at) {
+        let node = judged.traffic.node;
+        if awaits_traffic_after_deletion(judged, deleted_at, round.now) {
+            return Some(waiting_on_traffic(round, node, deleted_at));
         }
     }
     None
+}
+
+/// Whether the node as a whole, or one of the plugin's routes, still needs more requests.
+fn awaits_traffic_after_deletion(
+    judged: JudgedNode<'_>,
+    deleted_at: Timestamp,
+    now: Timestamp,
+) -> bool {
+    // Count only the requests since all workers have dropped the last configuration.
+    let served_at = deleted_at.plus_ms(judged.traffic.report.config_delay_ms);
+    if is_watch_open(&judged.traffic, judged.changed_at, served_at, now) {
+        return true;
+    }
+    let since_deletion = JudgedNode { served_at, ..judged };
+    // Harm on a route is only reported, so a suspicion does not extend the wait.
+    let extends_wait = |_suspected: Harm| false;
+    since_deletion.awaits_routes(WatchLength::Full, now.since(served_at), now, extends_wait)
 }
 
 /// Returns the wait for a busy node of the wave that has not served enough requests without the
@@ -143,17 +151,17 @@ pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> 
 }
 
 /// Whether the removal still waits for traffic on this node. The change began at `changed_at`, and
-/// all workers of the node have it from `effective_at` on.
+/// all workers of the node have it from `served_at` on.
 fn is_watch_open(
     traffic: &NodeTraffic<'_>,
     changed_at: Timestamp,
-    effective_at: Timestamp,
+    served_at: Timestamp,
     now: Timestamp,
 ) -> bool {
-    let is_overdue = now >= effective_at.plus_ms(WATCH_MS);
+    let is_overdue = now >= served_at.plus_ms(WATCH_MS);
     // The node's reports must cover enough time or enough requests.
-    let has_seen_enough = traffic.history.until >= effective_at.plus_ms(BRIEF_WATCH_MS)
-        || traffic.history.since(effective_at).requests >= WATCH_REQUESTS;
+    let has_seen_enough = traffic.history.until >= served_at.plus_ms(BRIEF_WATCH_MS)
+        || traffic.history.since(served_at).requests >= WATCH_REQUESTS;
     traffic.is_busy(changed_at, now) && !is_overdue && !has_seen_enough
 }
 

@@ -153,10 +153,7 @@ impl<'a> OpenWatch<'a> {
             peers: &[],
         }));
 
-        // Of each kind of harm, a clear finding sorts first and replaces the others.
-        let findings = &mut judged.findings;
-        finding::sort_findings(findings);
-        findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
+        drop_superseded_findings(&mut judged.findings);
         judged
     }
 
@@ -230,27 +227,36 @@ impl<'a> OpenWatch<'a> {
             return None;
         }
 
+        let is_harm_suspected = nodes
+            .iter()
+            .flat_map(|node| &node.findings)
+            .any(Finding::is_suspected);
+        let has_seen_enough =
+            self.has_watched_long_enough(served_at) || self.has_enough_requests(served_at);
+        if has_seen_enough && !is_harm_suspected {
+            return None;
+        }
+        Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+    }
+
+    /// Whether the reports of all busy nodes reach to the end of the watch.
+    fn has_watched_long_enough(&self, served_at: Timestamp) -> bool {
         // Most workers had the revision well before `served_at`, so the delay counts as watched
         // time.
         let remaining_ms = WATCH_MS
             .saturating_sub(self.config_delay_ms())
             .max(BRIEF_WATCH_MS);
         let end = served_at.plus_ms(remaining_ms);
-        let has_enough_time = self.busy_nodes.iter().all(|node| node.history.until >= end);
+        self.busy_nodes.iter().all(|node| node.history.until >= end)
+    }
+
+    fn has_enough_requests(&self, served_at: Timestamp) -> bool {
         let requests: u64 = self
             .busy_nodes
             .iter()
             .map(|node| node.history.since(served_at).requests)
             .sum();
-        let is_harm_suspected = nodes
-            .iter()
-            .flat_map(|node| &node.findings)
-            .any(Finding::is_suspected);
-
-        if (has_enough_time || requests >= WATCH_REQUESTS) && !is_harm_suspected {
-            return None;
-        }
-        Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+        requests >= WATCH_REQUESTS
     }
 
     /// Waits for the requests that are coming on the revision's routes, but only if harm could
@@ -308,8 +314,9 @@ impl<'a> OpenWatch<'a> {
             .filter_map(|traffic| self.fleet.reports.get(traffic.node))
             .map(|report| report.database_changed_at)
             .fold(self.written_at, Timestamp::max);
+        let outage_deadline = self.written_at.plus_ms(MAX_OUTAGE_MS);
         readable_at
-            .min(self.written_at.plus_ms(MAX_OUTAGE_MS))
+            .min(outage_deadline)
             .plus_ms(self.config_delay_ms())
     }
 
@@ -330,6 +337,12 @@ impl<'a> OpenWatch<'a> {
             since: self.written_at,
         }
     }
+}
+
+/// Sorts the findings. If a kind of harm has a clear finding, only that one stays.
+fn drop_superseded_findings(findings: &mut Vec<Finding>) {
+    finding::sort_findings(findings);
+    findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
 }
 
 /// Finds the end of the timeline slice in which the change happened.

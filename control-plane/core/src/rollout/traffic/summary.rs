@@ -12,6 +12,7 @@ mod routes;
 mod watches;
 
 use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
 use kctl_shared::evidence::format_latency;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
@@ -123,7 +124,8 @@ pub(super) fn describe_group_change(
     clauses.join("; ")
 }
 
-/// Counts the requests of whole nodes, and tells them from those in `route_clauses`.
+/// Words the requests of whole nodes: "250 requests". After clauses about the requests on some
+/// routes, it is "250 requests in all".
 fn describe_all_requests(requests: u64, route_clauses: &[String]) -> String {
     let scope = if route_clauses.is_empty() {
         ""
@@ -160,6 +162,17 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
         longest_ms = longest_ms.max(restored_at.since(*loaded_at));
     }
 
+    let harm = quantify_harm(code, total, release_errors)?;
+    let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
+    Some(format!(
+        "{harm} in {} on {}",
+        format_latency(longest_ms),
+        join_names(&nodes)
+    ))
+}
+
+/// Words the amount of the harm that has this `code`. Returns `None` for any other failure.
+fn quantify_harm(code: &Code, total: Counts, release_errors: u64) -> Option<String> {
     let harm = if *code == Harm::Throws.code() {
         // A release without errors of its own has made other plugins throw.
         let errors = if release_errors > 0 {
@@ -181,10 +194,5 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     } else {
         return None;
     };
-    let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
-    Some(format!(
-        "{harm} in {} on {}",
-        format_latency(longest_ms),
-        join_names(&nodes)
-    ))
+    Some(harm)
 }

@@ -16,167 +16,28 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use std::collections::BTreeMap;
+mod failures;
+mod plugin_use;
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::routes::ROUTE_WATCH_MS;
-use kctl_shared::spec::{Failure, KongState, NodeStatus};
 use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
 
 use super::release::ReleaseTraffic;
 use super::verdict::finding::Harm;
 use super::watch::{WatchLength, WatchProgress};
-use super::{lua_errors, removal};
+use super::removal;
 use crate::rollout::batch::waiting_on_batch;
 use crate::rollout::fleet::Liveness;
 use crate::rollout::round::PlanningRound;
 use crate::rollout::waiting::WaitingOn;
-use crate::rollout::{older_releases, on_failure};
 use crate::state::batch;
-use crate::state::command::Command;
-use crate::state::operation::{
-    NodeStep, OnFailure, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck, Verdict,
-};
-use crate::state::progress::settle_command;
+use crate::state::operation::{NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck};
 
-/// Plans the reaction to harm and to failed probes, if there are any.
-pub(in crate::rollout) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
-    if !is_watched_wave(round, step) {
-        return None;
-    }
-    let traffic = ReleaseTraffic::of_round(round);
-    fail_unverified_nodes(round, &traffic, step)
-        .or_else(|| fail_verified_nodes(round, &traffic, step))
-        .or_else(|| fail_for_earlier_wave(round, &traffic))
-}
-
-/// Fails nodes whose workers crash or hang, without waiting for a proof that may never come.
-fn fail_unverified_nodes(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-    wave: &Step,
-) -> Option<Command> {
-    if !is_enforced(round) {
-        return None;
-    }
-    let verdicts = wave.acting_nodes().filter_map(|node| {
-        let failure =
-            traffic.find_failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
-        Some((node.clone(), Verdict::Failed(failure)))
-    });
-    settle_command(round.state, round.operation, verdicts.collect())
-}
-
-/// Fails nodes of the current wave that had been verified, and now show harm or a failed probe.
-fn fail_verified_nodes(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-    wave: &Step,
-) -> Option<Command> {
-    let failures = find_failures(round, traffic, wave);
-    if failures.is_empty() {
-        return None;
-    }
-    Some(round.fail_verified_nodes_command(failures))
-}
-
-/// Fails the operation as a whole if a passed wave now has too many failures. Its nodes cannot fail
-/// one by one, because verdicts behind a barrier are final.
-fn fail_for_earlier_wave(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-) -> Option<Command> {
-    let policy = &round.operation.policy;
-    let (node, failure) = passed_waves(round.operation).find_map(|wave| {
-        let mut failures = find_failures(round, traffic, wave);
-        if failures.len() + wave.failed_nodes().count() <= policy.max_failures {
-            return None;
-        }
-        failures.pop_first()
-    })?;
-
-    // A person who resumed the operation after such a pause has accepted the harm.
-    if was_paused_for(round.operation, &node, &failure.code)
-        || policy.on_failure == OnFailure::Continue
-    {
-        return None;
-    }
-    Some(on_failure::pause_or_roll_back(
-        round,
-        policy.on_failure,
-        failure,
-        Some(&node),
-    ))
-}
-
-/// Whether the operation has paused before because `node` failed with `code`.
-fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
-    let notes = &operation.interventions.notes;
-    notes.iter().any(|note| match &note.failure {
-        Some(failure) => failure.node == *node && failure.code == *code,
-        // An older kctl recorded the failure only in the text of the reason.
-        None => older_releases::is_pause_for(&note.reason, node, code),
-    })
-}
-
-/// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.
-fn find_failures(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-    wave: &Step,
-) -> BTreeMap<NodeId, Failure> {
-    wave.verified_nodes()
-        .filter_map(|(node, entry)| {
-            Some((node.clone(), find_failure(round, traffic, node, entry)?))
-        })
-        .collect()
-}
-
-fn find_failure(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-    node: &NodeId,
-    entry: &NodeStep,
-) -> Option<Failure> {
-    let watch = reported_watch(round, node, entry);
-    if is_enforced(round) {
-        // On a verified node, every kind of harm counts.
-        let harm = watch
-            .and_then(|watch| find_new_error(round, watch))
-            .or_else(|| traffic.find_failure(node, |_| true));
-        if harm.is_some() {
-            return harm;
-        }
-    }
-
-    // A failed probe counts even if the policy only reports harm.
-    let probe_failure = watch?.probe_failure.clone()?;
-    Some(Failure::new(Code::PROBE_FAILED, probe_failure))
-}
-
-/// Finds the release's most frequent error that the former release did not have.
-fn find_new_error(round: &PlanningRound<'_>, watch: &Watch) -> Option<Failure> {
-    let error = watch
-        .errors
-        .iter()
-        .filter(|error| {
-            lua_errors::has_plugin(error) && lua_errors::is_new_in_release(round, error)
-        })
-        .max_by_key(|error| error.count)?;
-
-    let Operation {
-        plugin, version, ..
-    } = round.operation;
-    let symptom = if error.is_exit {
-        "crashes"
-    } else {
-        "throws errors"
-    };
-    let message = format!("{plugin} {version} {symptom}: {}", error.message());
-    Some(Failure::new(lua_errors::code_of(error), message))
-}
+pub(in crate::rollout) use self::failures::plan_stop;
+pub(super) use self::plugin_use::is_plugin_in_use;
 
 /// Returns why the barrier after `step` waits for traffic, if it does.
 pub(in crate::rollout) fn check_watches(
@@ -320,18 +181,22 @@ impl WaveWatch<'_> {
         if !is_enforced(round) || !self.is_plugin_in_use {
             return None;
         }
-        wave.verified_nodes().find(|(node, entry)| {
-            if round.fleet.liveness(node, round.now) == Liveness::Lost {
-                return false;
-            }
-            let watched_ms = self.measure_watched_ms(node, entry);
-            self.traffic.judge(node).is_some_and(|judged| {
-                let length = self.traffic.choose_route_watch(&judged);
-                judged.awaits_routes(length, watched_ms, round.now, |harm| {
-                    !self.traffic.is_accepted(harm)
-                })
-            })
-        })
+        wave.verified_nodes()
+            .find(|(node, entry)| self.awaits_routes(node, entry))
+    }
+
+    fn awaits_routes(&self, node: &NodeId, entry: &NodeStep) -> bool {
+        let round = self.round;
+        if round.fleet.liveness(node, round.now) == Liveness::Lost {
+            return false;
+        }
+        let Some(judged) = self.traffic.judge(node) else {
+            return false;
+        };
+        let length = self.traffic.choose_route_watch(&judged);
+        let watched_ms = self.measure_watched_ms(node, entry);
+        let could_fail_node = |harm: Harm| !self.traffic.is_accepted(harm);
+        judged.awaits_routes(length, watched_ms, round.now, could_fail_node)
     }
 
     /// Whether the watch should have ended a whole node deadline ago, so that waiting is futile.
@@ -349,59 +214,6 @@ impl WaveWatch<'_> {
         });
         round.now.since(started_at)
     }
-}
-
-/// Whether Kong may have configurations of the plugin. In doubt, the answer is yes.
-pub(super) fn is_plugin_in_use(round: &PlanningRound<'_>) -> bool {
-    let operation = round.operation;
-    let mut has_admin_api_answer = false;
-    for status in round.group_statuses().chain(hybrid_cluster_statuses(round)) {
-        if shows_configurations(status, operation) {
-            return true;
-        }
-        has_admin_api_answer |= has_admin_api_answered(status);
-    }
-
-    // No node has reported a configuration. That is conclusive if an Admin API has answered, or if
-    // no node had the plugin before.
-    let is_new_plugin = operation.previous.is_none() && !operation.adopt;
-    let is_certainly_unused = has_admin_api_answer || is_new_plugin;
-    !is_certainly_unused
-}
-
-/// Whether the node reports that its Kong has configurations of the operation's plugin.
-fn shows_configurations(status: &NodeStatus, operation: &Operation) -> bool {
-    let watch = status
-        .traffic
-        .as_ref()
-        .and_then(|traffic| traffic.watches.get(&operation.plugin));
-    status.kong.in_use.contains(operation.plugin.as_str())
-        || watch.is_some_and(|watch| watch.configured)
-}
-
-/// Whether the status includes an answer of Kong's Admin API. The version shows that, but only
-/// while Kong runs: the agent reads the version of a stopped Kong from the disk.
-fn has_admin_api_answered(status: &NodeStatus) -> bool {
-    let kong = &status.kong;
-    kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty()
-}
-
-/// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations
-/// of data planes are known to their control plane, which may be in another group.
-fn hybrid_cluster_statuses<'a>(
-    round: &PlanningRound<'a>,
-) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
-    let reports = &round.fleet.reports;
-    let cluster = round
-        .group_statuses()
-        .map(|status| &status.kong.cluster)
-        .find(|cluster| !cluster.is_empty());
-    cluster.into_iter().flat_map(move |cluster| {
-        reports
-            .values()
-            .map(|report| &report.status)
-            .filter(move |status| status.kong.cluster == *cluster)
-    })
 }
 
 fn is_watched_wave(round: &PlanningRound<'_>, step: &Step) -> bool {

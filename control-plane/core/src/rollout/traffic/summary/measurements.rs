@@ -102,30 +102,13 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
             cause: "the database was unreachable",
         });
     }
-    let report = node.traffic.report;
     if !node.has_statuses() {
-        let usual_cause = if report.are_statuses_delayed {
-            "they have not arrived yet"
-        } else {
-            "no readable access log"
-        };
         gaps.push(Gap {
             effect: "status codes not measured",
-            cause: report
-                .blind_spots
-                .statuses
-                .as_deref()
-                .unwrap_or(usual_cause),
+            cause: explain_missing_statuses(node.traffic.report),
         });
     }
-    // Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
-    // those polls had to wait.
-    let is_latency_unknown = since.readings == 0 && since.waited_ms == 0 && baseline.readings == 0;
-    // The access log is the other source of latency: `timed` counts the answers with a duration.
-    let has_logged_times = node
-        .routes
-        .is_some_and(|routes| routes.all.since(routes.node_time(node.changed_at)).timed > 0);
-    if is_latency_unknown && !has_logged_times {
+    if !can_estimate_latency(since, baseline) && !has_logged_times(node) {
         gaps.push(Gap {
             effect: "time not measured",
             cause: "no Status or Admin API",
@@ -138,6 +121,26 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
         });
     }
     gaps
+}
+
+fn explain_missing_statuses(report: &TrafficReport) -> &str {
+    match report.blind_spots.statuses.as_deref() {
+        Some(cause) => cause,
+        None if report.are_statuses_delayed => "they have not arrived yet",
+        None => "no readable access log",
+    }
+}
+
+/// Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
+/// those polls had to wait.
+fn can_estimate_latency(since: Counts, baseline: Counts) -> bool {
+    since.readings > 0 || since.waited_ms > 0 || baseline.readings > 0
+}
+
+/// Whether the access log has the duration of any request since the change.
+fn has_logged_times(node: &JudgedNode<'_>) -> bool {
+    node.routes
+        .is_some_and(|routes| routes.all.since(routes.node_time(node.changed_at)).timed > 0)
 }
 
 /// Names the nodes that have statuses but no routes for them, with the cause on the first one.

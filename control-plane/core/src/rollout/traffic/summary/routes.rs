@@ -32,12 +32,14 @@ pub(super) struct RouteCoverage<'a> {
     /// Some node has had requests without counting them by route.
     has_blind_node: bool,
     has_findings: bool,
-    /// The routes that had steady requests before the change. Requests that hang leave no line.
+    /// The routes that had steady requests before the change, with their names. If one of them has
+    /// no answer since, its requests may hang: the access log shows only those that have ended.
     expected: BTreeMap<RouteKey, &'a str>,
     /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
     pub may_lack_requests: bool,
-    /// Why an access log lacks the requests' hosts; the next field says the same of their times.
+    /// Why an access log lacks the requests' hosts.
     missing_hosts: Option<&'a str>,
+    /// Why an access log lacks the requests' durations.
     missing_times: Option<&'a str>,
 }
 
@@ -80,9 +82,19 @@ impl<'a> RouteCoverage<'a> {
         self.missing_hosts = self.missing_hosts.or(blind_spots.hosts.as_deref());
         self.missing_times = self.missing_times.or(blind_spots.times.as_deref());
 
+        self.add_visited_routes(state, node, routes);
+    }
+
+    fn add_visited_routes(
+        &mut self,
+        state: &ClusterState,
+        node: &JudgedNode<'a>,
+        routes: NodeRoutes<'a>,
+    ) {
+        let served_at = routes.node_time(node.served_at);
         // Periods in which an earlier, reverted change was in effect are no baseline.
         let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
-        for (key, route) in &watched.listed {
+        for (key, route) in &routes.watched.listed {
             let since = route.series.since(served_at);
             if since.answers() == 0 {
                 continue;
@@ -123,8 +135,8 @@ impl<'a> RouteCoverage<'a> {
         if self.has_certain_requests() {
             let requests = count(self.since.answers(), "request");
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
-            if let Some(service) = self.describe_service() {
-                clause += &format!(", {service}");
+            if let Some(outcome) = self.describe_outcome() {
+                clause += &format!(", {outcome}");
             }
             clauses.push(clause);
         }
@@ -135,22 +147,25 @@ impl<'a> RouteCoverage<'a> {
             ));
         }
 
-        let uncertain = || {
-            self.visited
-                .values()
-                .filter(|route| !route.label.is_certain)
-        };
-        let requests: u64 = uncertain().map(|route| route.since.answers()).sum();
-        if requests > 0 {
-            let cause = self
-                .missing_hosts
-                .unwrap_or("that depends on headers or consumers");
-            clauses.push(format!(
-                "cannot tell whether it applies to {} ({cause})",
-                count(requests, "request")
-            ));
-        }
+        clauses.extend(self.describe_uncertain_requests());
         clauses
+    }
+
+    fn describe_uncertain_requests(&self) -> Option<String> {
+        let requests: u64 = self
+            .visited
+            .values()
+            .filter(|route| !route.label.is_certain)
+            .map(|route| route.since.answers())
+            .sum();
+        if requests == 0 {
+            return None;
+        }
+        let requests = count(requests, "request");
+        let cause = self
+            .missing_hosts
+            .unwrap_or("that depends on headers or consumers");
+        Some(format!("cannot tell whether it applies to {requests} ({cause})"))
     }
 
     fn find_silent_route(&self) -> Option<&'a str> {
@@ -180,7 +195,7 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Says how the certain requests were served, unless a finding does.
-    fn describe_service(&self) -> Option<String> {
+    fn describe_outcome(&self) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
         }
@@ -194,7 +209,8 @@ impl<'a> RouteCoverage<'a> {
         } else if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()
         } else if self.since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
-            // Rare denials may be missing by chance, or because the release lets everybody in.
+            // Rare denials (401 and 403) may be missing by chance, or because the release lets
+            // everybody in. So only state the numbers.
             format!(
                 "none denied ({} of {} before)",
                 before.denials,
@@ -258,8 +274,11 @@ impl VisitedRoute<'_> {
     }
 }
 
-/// The first moments after a reload are always slow, so the suspicion of that on a node is no news.
 pub(super) fn is_worth_reporting(finding: &Finding) -> bool {
-    let is_suspected_slowness = finding.harm == Harm::Slowness && finding.is_suspected();
-    !is_suspected_slowness || finding.awaits_route()
+    // A node is always slow in the first moments after a reload. So mention suspected slowness only
+    // if the leader would wait for more requests on a route because of it.
+    if finding.harm == Harm::Slowness && finding.is_suspected() {
+        return finding.awaits_route();
+    }
+    true
 }

@@ -92,6 +92,7 @@ impl<'a> Coverage<'a> {
 
 fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<String> {
     let watches = &coverage.watches_with_log;
+    // Kong may log the error of a timer without a stack, and so without a plugin.
     let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = watches
         .iter()
         .flat_map(|watch| &watch.errors)
@@ -172,20 +173,20 @@ fn describe_whole_nodes(
     } else {
         watched.max(judged_nodes.iter().map(JudgedNode::count_requests).sum())
     };
-    let missing_traffic = describe_missing_traffic(round, watches, requests);
-    match (missing_traffic, errors) {
-        // Without traffic, "no Lua errors" would claim a check that did not happen.
-        (Some(no_traffic), None) => no_traffic.to_owned(),
-        (Some(no_traffic), Some(errors)) => format!("{no_traffic}, {errors}"),
-        (None, errors) => {
-            let requests = match requests {
-                // A counted 0 is `missing_traffic`, so here an agent could not count.
-                0 => "requests not counted (no access log or Status API)".to_owned(),
-                requests => describe_all_requests(requests, route_clauses),
-            };
-            format!("{requests}, {}", errors.as_deref().unwrap_or(NO_LUA_ERRORS))
-        }
+
+    if let Some(no_traffic) = describe_missing_traffic(round, watches, requests) {
+        return match errors {
+            Some(errors) => format!("{no_traffic}, {errors}"),
+            // Without traffic, "no Lua errors" would claim a check that did not happen.
+            None => no_traffic.to_owned(),
+        };
     }
+    let errors = errors.as_deref().unwrap_or(NO_LUA_ERRORS);
+    // Had all agents counted 0, that would be missing traffic. So one of them could not count.
+    if requests == 0 {
+        return format!("requests not counted (no access log or Status API), {errors}");
+    }
+    format!("{}, {errors}", describe_all_requests(requests, route_clauses))
 }
 
 /// Says that no request has run the release, if that is known.
@@ -210,10 +211,13 @@ fn describe_missing_traffic(
 
 /// Describes the errors that did not stop the operation, if there are any.
 fn describe_plugin_errors(round: &PlanningRound<'_>, errors: &[&LuaError]) -> Option<String> {
+    if errors.is_empty() {
+        return None;
+    }
     let total = errors
         .iter()
         .map(|error| error.count)
-        .reduce(u64::saturating_add)?;
+        .fold(0, u64::saturating_add);
     let total = count(total, "error");
     let new_error = errors
         .iter()

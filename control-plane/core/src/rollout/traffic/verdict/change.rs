@@ -51,29 +51,19 @@ pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     // Unlike `newer_slices`, this lacks the idle time before the first request, which would lower
     // rates.
     let mut baseline = Counts::default();
-    let mut has_recent_trouble = false;
+    let mut is_trouble_ongoing = false;
 
     for (_, slice) in node.up_to(at).spans() {
-        // A slice is troubled if the time after it, summed up in `newer_slices`, went clearly
-        // better.
-        let is_trouble = newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS
-            && shares::is_more_successful(newer_slices, slice.counts);
-        // The newest troubled slice decides. If it is recent, the node had not recovered, and all
-        // of its trouble belongs to the baseline.
-        if is_trouble && !has_recent_trouble {
+        if !is_trouble_ongoing && is_troubled(slice.counts, newer_slices) {
             let had_recovered = newer_slices.ms >= RECOVERY_MS;
             if had_recovered {
                 break;
             }
-            has_recent_trouble = true;
+            // The trouble lasted until shortly before `at`, so all of it belongs to the baseline.
+            is_trouble_ongoing = true;
         }
 
-        // No request is counted during an outage of the database, so the minute reaches across it.
-        newer_slices += Counts {
-            ms: slice.counts.ms.saturating_sub(slice.counts.outage_ms),
-            outage_ms: 0,
-            ..slice.counts
-        };
+        newer_slices += without_outage(slice.counts);
         if slice.counts.requests + slice.counts.crashes > 0 {
             baseline = newer_slices;
         }
@@ -85,6 +75,21 @@ pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
         }
     }
     baseline
+}
+
+/// Whether the time after a slice went clearly better than the slice itself.
+fn is_troubled(slice: Counts, time_after: Counts) -> bool {
+    time_after.requests >= SUFFICIENT_BASELINE_REQUESTS
+        && shares::is_more_successful(time_after, slice)
+}
+
+/// No request is counted during an outage of the database, so its time must not count either.
+fn without_outage(counts: Counts) -> Counts {
+    Counts {
+        ms: counts.ms.saturating_sub(counts.outage_ms),
+        outage_ms: 0,
+        ..counts
+    }
 }
 
 /// Sums up the last seconds before `at`. Trouble that began in them hardly shows in the mean of a

@@ -26,7 +26,7 @@ use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
 
 use super::change::{Change, measure_baseline};
-use super::finding::{Finding, Harm};
+use super::finding::Finding;
 use super::{has_success_rate_risen, shares};
 use past::Stretch;
 use symptom::Symptom;
@@ -168,10 +168,11 @@ pub fn convert_to_node_time(
     time: Timestamp,
 ) -> Timestamp {
     let until = report.timeline.until;
-    // `since` is never negative, so only one of the two differences counts.
-    until
-        .plus_ms(time.since(measured_at))
-        .minus_ms(measured_at.since(time))
+    if time >= measured_at {
+        until.plus_ms(time.since(measured_at))
+    } else {
+        until.minus_ms(measured_at.since(time))
+    }
 }
 
 fn find_middle(span: &Span) -> Timestamp {
@@ -203,22 +204,32 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
         }
     }
 
-    let mut of_total = judge_as_node(change);
-    // The sum of a single route was tested above.
-    if listed.len() != 1 {
-        of_total.extend(rise::find_rises(change, Subject::Total, comparisons));
-    }
-    let place = match listed.first_key_value() {
-        Some((_, route)) if listed.len() == 1 => format!("route {}", route.label.name),
-        _ => "its routes".to_owned(),
-    };
-    findings.extend(of_total.into_iter().map(|finding| locate(finding, &place)));
-    // For the whole node, `find_rises` skips the statuses, which have their own test.
+    findings.extend(judge_total(change, comparisons));
+    // For the whole node, this tests only the times in the access log.
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
     findings
 }
 
-/// Counts the routes that could raise a false alarm.
+/// Judges all routes of the change together.
+fn judge_total(change: RouteChange<'_>, comparisons: u64) -> Vec<Finding> {
+    let listed = &change.node.watched.listed;
+    let mut findings = judge_as_node(change);
+    let place = match listed.first_key_value() {
+        // The sum of a single route needs no second test for a drastic rise.
+        Some((_, route)) if listed.len() == 1 => format!("route {}", route.label.name),
+        _ => {
+            findings.extend(rise::find_rises(change, Subject::Total, comparisons));
+            "its routes".to_owned()
+        }
+    };
+    findings
+        .into_iter()
+        .map(|finding| locate(finding, &place))
+        .collect()
+}
+
+/// Counts the routes that are tested. Each could rise by chance, so more routes need stronger
+/// evidence. If the agent has too many routes to list them all, the omitted ones count too.
 fn count_comparisons(change: RouteChange<'_>) -> u64 {
     let watched = change.node.watched;
     if watched.omits_routes {
@@ -277,9 +288,12 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
         peers: &peers,
     };
     let mut findings = Vec::from_iter(shares::find_server_errors(change));
-    findings.extend(shares::find_rejections(change));
-    // Ignore 4xx that only answer additional requests. Peers cannot reveal those here: on a few
-    // routes, a single client of one node can outweigh all others.
-    findings.retain(|finding| finding.harm != Harm::Rejections || !shares::is_wave_of_bots(change));
+    // Ignore 4xx that come on top of the usual requests, as those of a bot do. On a few routes, one
+    // such client can outweigh all others, and the peers do not show it if it uses only this node.
+    if let Some(rejections) = shares::find_rejections(change)
+        && !shares::is_wave_of_bots(change)
+    {
+        findings.push(rejections);
+    }
     findings
 }

@@ -17,6 +17,8 @@
 //! come in *slices* of time, which grow with age. A [`Significance`] says how surely chance must be
 //! ruled out: `Waived` (not at all), `Weak`, `Strong` or `Conclusive`.
 
+mod evidence;
+
 use kctl_shared::plural;
 use kctl_shared::statistics::{Share, Significance};
 use kctl_shared::time::Timestamp;
@@ -24,6 +26,7 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 use super::change::{Change, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before};
 use super::finding::{Certainty, Finding, Harm, Patience};
+use self::evidence::Evidence;
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
 /// minutes.
@@ -32,8 +35,6 @@ const SERVER_ERROR_MARGIN: f64 = 0.01;
 const CLIENT_ERROR_MARGIN: f64 = 0.05;
 /// A single error is not even a reason to watch for longer.
 const MIN_ERRORS_TO_SUSPECT: u64 = 2;
-/// Fewer errors prove nothing, whatever their share.
-const MIN_ERRORS_TO_PROVE: u64 = 5;
 /// The baseline if neither the node nor its peers have one. It is high and rests on few answers, so
 /// only a drastic failure exceeds it.
 const PRESUMED_BASELINE: Share = Share { hits: 5, total: 20 };
@@ -48,8 +49,6 @@ const PEER_RISE_FACTOR: f64 = 2.0;
 const SIGNIFICANT_PEER_RISE_FACTOR: f64 = 5.0;
 /// Peers with few requests get this long to show an outage. Then weaker evidence has to do.
 pub(super) const PEER_GRACE_MS: u64 = 8_000;
-/// After that time, a rise of this size needs only weak evidence against peers without errors.
-const LARGE_RISE: f64 = 0.2;
 
 /// A lasting rise shows both in a last window of this length, and before it.
 pub(super) const RECENT_WINDOW_MS: u64 = 1_500;
@@ -70,11 +69,11 @@ pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
     // Kong's own 5xx can rise while the total does not, so fall back on them.
     let Rise { certainty, figures } = find_rise(change, ErrorClass::All5xx).or(kong_rise)?;
 
-    // Blame Kong if its own 5xx alone support the finding.
-    let harm = if kong_certainty == Some(certainty) || kong_certainty == Some(Certainty::Clear) {
-        Harm::ServerErrors
-    } else {
-        Harm::UpstreamErrors
+    // Blame Kong if its own 5xx alone are clear, or lead to the same result as all 5xx.
+    let harm = match kong_certainty {
+        Some(Certainty::Clear) => Harm::ServerErrors,
+        Some(of_kong_alone) if of_kong_alone == certainty => Harm::ServerErrors,
+        _ => Harm::UpstreamErrors,
     };
     Some(Finding {
         harm,
@@ -173,16 +172,7 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
     let peers_since = measure_peers_since(change, class);
     let baseline = choose_baseline(own_baseline, peers_since, class)?;
 
-    // The margin allows for drift, and 5xx that never occurred here or on a peer cannot drift.
-    let is_unprecedented = class != ErrorClass::All4xx
-        && baseline.hits == 0
-        && peers_since.hits == 0
-        && peers_since.total > 0;
-    let margin = if is_unprecedented {
-        0.0
-    } else {
-        class.margin()
-    };
+    let margin = choose_margin(baseline, peers_since, class);
     if !since.exceeds(baseline, margin, Significance::Weak) {
         return None;
     }
@@ -197,16 +187,10 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
         peers_baseline: measure_peers_baseline(change, class),
         peers_since,
     };
-    let certainty = if evidence.is_explained_by_peers() {
-        Certainty::Explained
-    } else if evidence.is_conclusive() && evidence.is_above_peers() && evidence.is_lasting() {
-        Certainty::Clear
-    } else {
-        Certainty::Suspected
-    };
-
-    let figures = describe_rise(class.name(), since, own_baseline, peers_since);
-    Some(Rise { certainty, figures })
+    Some(Rise {
+        certainty: evidence.judge(),
+        figures: describe_rise(class.name(), since, own_baseline, peers_since),
+    })
 }
 
 /// Measures the node's share before the change: that of its last minute, or that of its last
@@ -264,97 +248,17 @@ fn choose_baseline(own_baseline: Share, peers_since: Share, class: ErrorClass) -
     }
 }
 
-/// The shares that decide how certain a rise is. The peers count as one sample.
-struct Evidence<'a> {
-    change: Change<'a>,
-    class: ErrorClass,
-    margin: f64,
-    baseline: Share,
-    /// The node's share since the change.
-    since: Share,
-    /// The same, but only up to the time that all peers have reported on. Only this can make a rise
-    /// clear, because a peer's next report may show the same trouble.
-    comparable: Share,
-    peers_baseline: Share,
-    peers_since: Share,
-}
-
-impl Evidence<'_> {
-    fn is_explained_by_peers(&self) -> bool {
-        let rise = self.since.rise_over(self.baseline);
-        is_shared_by_peers(
-            rise,
-            self.peers_baseline,
-            self.peers_since,
-            self.class.margin(),
-        )
+/// Chooses by how much the share may drift upwards without counting as a rise.
+fn choose_margin(baseline: Share, peers_since: Share, class: ErrorClass) -> f64 {
+    if class == ErrorClass::All4xx {
+        return class.margin();
     }
-
-    /// Whether chance is ruled out as the cause of the rise over the baseline.
-    fn is_conclusive(&self) -> bool {
-        self.comparable.hits >= MIN_ERRORS_TO_PROVE
-            && self
-                .comparable
-                .exceeds(self.baseline, self.margin, Significance::Conclusive)
-    }
-
-    /// Whether the node does significantly worse than its peers at the same time. Peers with few
-    /// requests may show no error merely by chance.
-    fn is_above_peers(&self) -> bool {
-        // Nodes may have different clients. If this node had more errors than its peers before the
-        // change, expect the same gap now.
-        let usual_gap = self.baseline.rise_over(self.peers_baseline).max(0.0);
-        let Share { hits, total } = self.peers_since;
-        let added_hits = (usual_gap * total as f64) as u64;
-        let expected = Share {
-            hits: (hits + added_hits).min(total),
-            total,
-        };
-
-        self.comparable
-            .is_significantly_above(expected, self.choose_significance_against_peers())
-    }
-
-    /// Chooses how sure it must be that the node does worse than its peers.
-    fn choose_significance_against_peers(&self) -> Significance {
-        if self.change.peers.is_empty() {
-            return Significance::Waived;
-        }
-        // Any error on a peer may be the first sign of a shared outage.
-        if self.peers_since.hits > 0 {
-            return Significance::Conclusive;
-        }
-        let compared_ms = self
-            .change
-            .comparable_history()
-            .until
-            .since(self.change.from);
-        if compared_ms < PEER_GRACE_MS {
-            return Significance::Strong;
-        }
-
-        // The watch is nearly over, and peers with hardly any traffic must not hide harm.
-        if self.peers_since.total < MIN_BASELINE_ANSWERS {
-            Significance::Waived
-        } else if self.comparable.ratio() > self.baseline.ratio() + LARGE_RISE {
-            Significance::Weak
-        } else {
-            Significance::Strong
-        }
-    }
-
-    /// Whether the rise began before the last window and continues in it, unlike a single hiccup.
-    fn is_lasting(&self) -> bool {
-        let history = self.change.comparable_history();
-        let window_start = history.until.minus_ms(RECENT_WINDOW_MS);
-        let earlier = self
-            .class
-            .share_in(history.up_to(window_start).since(self.change.from));
-        let recent = self.class.share_in(history.last(RECENT_WINDOW_MS));
-
-        let whole_rise = self.comparable.rise_over(self.baseline);
-        earlier.exceeds(self.baseline, self.margin, Significance::Weak)
-            && recent.rise_over(self.baseline) > whole_rise / FADING_DIVISOR
+    // 5xx that occurred neither here nor on the peers cannot have drifted.
+    let are_peers_free_of_errors = peers_since.total > 0 && peers_since.hits == 0;
+    if baseline.hits == 0 && are_peers_free_of_errors {
+        0.0
+    } else {
+        class.margin()
     }
 }
 

@@ -17,7 +17,7 @@ use crate::rollout::traffic::verdict::routes::NodeRoutes;
 
 /// Enough requests on one route to raise the suspicion of drastic harm, which extends the watch.
 pub const ROUTE_REQUESTS: u64 = 12;
-/// The same for denials that are missing.
+/// A route that used to deny requests is watched until this many denials should have come.
 const MISSING_DENIALS: u64 = 4;
 /// Older requests promise nothing.
 const PROMISING_MS: u64 = 120_000;
@@ -49,14 +49,14 @@ impl RouteWatch<'_> {
         self.awaits_statuses() || self.awaits_requests() || is_harm_suspected()
     }
 
-    /// Whether the node has any requests now. Rare ones do not keep it busy in between.
+    /// Whether the node is busy, or gets rare but regular requests.
     fn has_traffic(self) -> bool {
         let node = self.node;
-        let since = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
-        let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > since);
         if node.report.busy {
             return true;
         }
+        let since = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
+        let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > since);
         let now = node.node_time(self.now);
         has_recent_answer && count_promised(&node.all.spans, now, ROUTE_WATCH_MS) > 0
     }
@@ -82,6 +82,15 @@ impl RouteWatch<'_> {
         if self.length == WatchLength::Brief {
             return false;
         }
+        let mut routes = self.node.watched.listed.values();
+        self.lacks_requests_in_total()
+            || routes.any(|route| {
+                self.lacks_requests(&route.series, ROUTE_REQUESTS, ROUTE_WATCH_MS)
+                    || self.lacks_denial(&route.series)
+            })
+    }
+
+    fn lacks_requests_in_total(self) -> bool {
         let watched = self.node.watched;
         // Together, the routes get the watch of a whole node.
         if self.watched_ms < WATCH_MS
@@ -97,10 +106,6 @@ impl RouteWatch<'_> {
             ROUTE_REQUESTS
         };
         self.lacks_requests(&watched.total, enough_in_total, ROUTE_WATCH_MS)
-            || watched.listed.values().any(|route| {
-                self.lacks_requests(&route.series, ROUTE_REQUESTS, ROUTE_WATCH_MS)
-                    || self.lacks_denial(&route.series)
-            })
     }
 
     /// Whether the series has had neither `enough` requests, nor those promised for `limit_ms`.
@@ -121,7 +126,7 @@ impl RouteWatch<'_> {
         if since.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
             return false;
         }
-        // At the former share, so many requests would include that many denials.
+        // For example, if one request in ten was denied, 40 requests should include 4 denials.
         let enough = MISSING_DENIALS * before.answers() / u64::from(before.denials);
         self.lacks_requests(series, enough, ROUTE_WATCH_MS)
     }
@@ -184,22 +189,24 @@ impl Rhythm {
             if has_enough || end.since(span.last) >= PROMISING_MS {
                 break;
             }
-            let answers = span.counts.answers();
-            let length_ms = span.last.since(span.first);
-            let pause_within_ms = length_ms / answers.saturating_sub(1).max(1);
-            let pause_after_ms = rhythm.start.since(span.last);
-            rhythm.longest_pause_ms = rhythm
-                .longest_pause_ms
-                .max(pause_within_ms)
-                .max(pause_after_ms);
-            rhythm.requests += answers;
-            rhythm.start = span.first;
-            if next_burst_at.since(span.first) >= BURST_MS {
-                rhythm.bursts += answers.min(1 + length_ms / BURST_MS) as usize;
+            rhythm.add_earlier_span(span);
+            let is_separate_burst = next_burst_at.since(span.first) >= BURST_MS;
+            if is_separate_burst {
+                rhythm.bursts += count_bursts(span);
                 next_burst_at = span.first;
             }
         }
         rhythm
+    }
+
+    fn add_earlier_span(&mut self, span: &Span) {
+        let answers = span.counts.answers();
+        let pauses_within = answers.saturating_sub(1).max(1);
+        let mean_pause_ms = span.last.since(span.first) / pauses_within;
+        let pause_after_ms = self.start.since(span.last);
+        self.longest_pause_ms = self.longest_pause_ms.max(mean_pause_ms).max(pause_after_ms);
+        self.requests += answers;
+        self.start = span.first;
     }
 
     fn max_silence_ms(&self) -> u64 {
@@ -207,4 +214,11 @@ impl Rhythm {
             .saturating_mul(OVERDUE_FACTOR)
             .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS)
     }
+}
+
+/// Assumes that the span's answers are spread evenly: one burst at its start, and another after
+/// each [`BURST_MS`], as far as it has answers.
+fn count_bursts(span: &Span) -> usize {
+    let max_bursts = 1 + span.last.since(span.first) / BURST_MS;
+    span.counts.answers().min(max_bursts) as usize
 }

@@ -24,7 +24,8 @@ const SUFFICIENT_ANSWERS: u64 = 100;
 /// after 60 successes is enough, because it may be the start of an outage.
 const MIN_TURN: f64 = 0.1;
 const MIN_TURN_G: f64 = 10.0;
-/// A reverted period includes the reloads around it, so it may overlap this part of a good span.
+/// A reverted period includes the reloads around it, so it may reach a little into a good span. An
+/// overlap with only the first or last tenth of a span is ignored.
 const EDGE_DIVISOR: u64 = 10;
 
 /// Answers, and the time in which they came.
@@ -57,21 +58,20 @@ pub(super) fn collect(
     reverted: &[Range<Timestamp>],
 ) -> Vec<Stretch> {
     let changed_at = node.node_time(at);
-    let mut end = node.last_answer_before(at);
+    let mut next_span_start = node.last_answer_before(at);
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(subject).iter().rev() {
         // A span that contains the change belongs to the side that has most of its time.
-        let middle = find_middle(span);
-        if middle > changed_at {
+        if find_middle(span) > changed_at {
             continue;
         }
         // A stretch includes the idle time up to the next span.
         let stretch = Stretch {
             counts: span.counts,
-            ms: end.max(span.last).since(span.first),
+            ms: next_span_start.max(span.last).since(span.first),
         };
-        end = span.first;
+        next_span_start = span.first;
         if was_reverted(node, span, reverted) {
             continue;
         }
@@ -150,12 +150,13 @@ pub(super) fn split_in_halves(past: &[Stretch]) -> (RouteCounts, RouteCounts) {
     let mut newer = RouteCounts::default();
     let mut older = RouteCounts::default();
     for stretch in past {
-        let middle = newer.answers() + stretch.counts.answers() / 2;
+        // A stretch cannot be divided, so it goes to the half that has its middle answer.
+        let middle_answer = newer.answers() + stretch.counts.answers() / 2;
         let has_older_half_begun = older.answers() > 0;
-        if middle <= half && !has_older_half_begun {
-            newer += stretch.counts;
-        } else {
+        if has_older_half_begun || middle_answer > half {
             older += stretch.counts;
+        } else {
+            newer += stretch.counts;
         }
     }
     (newer, older)

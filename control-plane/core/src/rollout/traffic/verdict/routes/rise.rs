@@ -13,6 +13,7 @@
 //! with the times of the first and the last. *Peers* are nodes that did not get the change.
 
 mod clients;
+mod duration;
 mod peers;
 
 use kctl_shared::routes::{RouteCounts, Span};
@@ -22,27 +23,20 @@ use super::fisher::find_chance;
 use super::past::{self, Stretch};
 use super::symptom::Symptom;
 use super::{NodeRoutes, RouteChange, Subject};
-use crate::rollout::traffic::verdict::finding::{Certainty, Finding, Patience};
-use crate::rollout::traffic::verdict::shares::{FADING_DIVISOR, RECENT_WINDOW_MS};
-use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
+use crate::rollout::traffic::verdict::finding::{Certainty, Finding};
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
-/// A rise is drastic if the share grows by this much, as from 5% to 30%. It is also drastic if the
-/// share of the other answers shrinks by this factor, as from 20% to 5%.
+/// A rise is drastic if the share grows by this much, as from 5% to 30%.
 pub const DRASTIC: f64 = 0.25;
+/// It is also drastic if the share without the symptom shrinks to this part, as from 20% to 5%.
+const DRASTIC_REMAINDER: f64 = DRASTIC;
 /// A rise is suspected if it is at most this likely by chance, over all routes together.
 const SUSPECT_CHANCE: f64 = 0.1;
-/// The same for a clear rise. If half of the answers were denials, it takes 12 in a row.
+/// The same for a clear rise.
 const CLEAR_CHANCE: f64 = 5e-4;
-/// About how often a route is judged in one watch.
+/// About how often the leader judges a route while it watches one change.
 const JUDGEMENTS: f64 = 50.0;
-/// The answers with a symptom must be spread over this time, unlike those of a single hiccup.
-const LASTING_MS: u64 = 2_000;
-/// A symptom that has not recurred for this long would not be proved within a watch.
-const STALE_MS: u64 = 15_000;
-/// Caches may be cold for this long after a change.
-const COLD_CACHE_MS: u64 = 3_000;
 
 /// Tests `subject` (a route, a sum of routes or the whole node) for each symptom. `comparisons` is
 /// the number of such tests, each of which could find a rise by chance.
@@ -56,7 +50,7 @@ pub(super) fn find_rises(
         return Vec::new();
     }
     let since = sum(spans);
-    // Most routes have only quick successes, and need no further work.
+    // Most routes have only quick successes. That can be harm only where requests were denied.
     if has_only_quick_successes(since) && !has_any_denial(change.node.spans(subject)) {
         return Vec::new();
     }
@@ -71,6 +65,7 @@ pub(super) fn find_rises(
 }
 
 fn has_only_quick_successes(counts: RouteCounts) -> bool {
+    // `slower` is a cumulative histogram of durations.
     let above_lowest_time_bound = counts.slower[0];
     u64::from(counts.successes) == counts.answers() && above_lowest_time_bound == 0
 }
@@ -128,7 +123,7 @@ fn is_drastic(share: Share, base: Share) -> bool {
     // A share that was high already cannot rise by much, so also compare the spared answers.
     let spared = 1.0 - share.ratio();
     let spared_before = 1.0 - base.ratio();
-    let are_few_spared = rise > 0.0 && spared <= DRASTIC * spared_before;
+    let are_few_spared = rise > 0.0 && spared <= DRASTIC_REMAINDER * spared_before;
     rise >= DRASTIC || are_few_spared
 }
 
@@ -164,22 +159,6 @@ impl<'a> Evidence<'a> {
             return None;
         }
 
-        let mut peers_before = RouteCounts::default();
-        let mut peers_since = RouteCounts::default();
-        for peer in change.peers {
-            let no_excluded_periods = &[];
-            let past = past::collect(*peer, subject, change.at, no_excluded_periods);
-            peers_before += Stretch::sum(past::cut_at_last_turn(&past, symptom)).counts;
-
-            // A peer's span may reach across the change. Without the symptom, it could be from
-            // before an outage, so it does not count.
-            let from = peer.node_time(change.from);
-            for span in peer.spans(subject).iter().filter(|span| span.last > from) {
-                if span.first > from || symptom.share_in(span.counts).hits > 0 {
-                    peers_since += span.counts;
-                }
-            }
-        }
         Some(Self {
             change,
             subject,
@@ -189,8 +168,8 @@ impl<'a> Evidence<'a> {
             whole_past,
             past,
             before,
-            peers_before,
-            peers_since,
+            peers_before: peers::sum_before(change, subject, symptom),
+            peers_since: peers::sum_since(change, subject, symptom),
         })
     }
 
@@ -199,7 +178,7 @@ impl<'a> Evidence<'a> {
     }
 
     fn judge(&self, comparisons: f64) -> Option<Finding> {
-        if self.find_chance(self.since) > SUSPECT_CHANCE / comparisons || !self.is_worse() {
+        if self.find_p_value(self.since) > SUSPECT_CHANCE / comparisons || !self.is_worse() {
             return None;
         }
 
@@ -220,18 +199,18 @@ impl<'a> Evidence<'a> {
         })
     }
 
-    /// Step 3 of this module's header.
+    /// Whether an outage that peers have too, or a fix, explains the rise.
     fn has_other_cause(&self) -> bool {
         let is_shared_outage = self.is_shared_by_peers() && self.has_risen_on_peers();
         is_shared_outage || self.may_be_omitted_by_peer() || self.is_fix()
     }
 
-    /// Steps 2, 4 and 5 of this module's header.
+    /// Whether the rise is beyond chance, hits the usual clients, is absent on peers, and lasts.
     fn is_clear(&self, comparisons: f64) -> bool {
         let spans = self.select_comparable_spans();
         let answers = sum(spans);
         let max_chance = CLEAR_CHANCE / comparisons / self.count_tries();
-        let is_beyond_chance = self.find_chance(answers) <= max_chance;
+        let is_beyond_chance = self.find_p_value(answers) <= max_chance;
         if !is_beyond_chance || !self.affects_usual_clients() {
             return false;
         }
@@ -239,41 +218,27 @@ impl<'a> Evidence<'a> {
         stands_out && self.is_lasting(spans) && self.outlasts_warm_up()
     }
 
-    /// Chooses how long a suspicion extends the watch; `OfRoute` is the longer wait. A stray answer
-    /// or a single burst is not worth it.
-    fn choose_patience(&self) -> Patience {
-        let until = self.change.node.report.timeline.until;
-        let mut recent_spans = self
-            .spans
-            .iter()
-            .filter(|span| until.since(span.last) < STALE_MS);
-        let goes_on = recent_spans.any(|span| self.share(span.counts).hits > 0);
-        if goes_on && self.share(self.since).hits > 1 {
-            Patience::OfRoute
-        } else {
-            Patience::OfNode
-        }
-    }
-
-    /// The chance of `sample` if nothing has changed. The peers' past adds weight to the node's
-    /// own, unless the node's clients always fared worse.
-    fn find_chance(&self, sample: RouteCounts) -> f64 {
+    /// The chance of `sample` if nothing has changed (its p-value).
+    fn find_p_value(&self, sample: RouteCounts) -> f64 {
         let sample = self.share(sample);
-        let own = self.share(self.before.counts);
-        let peers: RouteCounts = [self.peers_before, self.peers_since].into_iter().sum();
-        let pooled = self.share([peers, self.before.counts].into_iter().sum());
+        let own_past = self.share(self.before.counts);
+        let against_own_past = find_chance(sample, own_past);
 
-        let own_chance = find_chance(sample, own);
-        if own.is_significantly_above(self.share(peers), Significance::Weak)
-            || !is_drastic(sample, pooled)
-        {
-            return own_chance;
+        // Adding the peers' answers to the node's past gives a larger base, and so a surer result.
+        // That is fair only if this node did not fare worse than they do to begin with.
+        let on_peers: RouteCounts = [self.peers_before, self.peers_since].into_iter().sum();
+        let pooled = self.share([on_peers, self.before.counts].into_iter().sum());
+        let was_like_peers =
+            !own_past.is_significantly_above(self.share(on_peers), Significance::Weak);
+        if was_like_peers && is_drastic(sample, pooled) {
+            against_own_past.min(find_chance(sample, pooled))
+        } else {
+            against_own_past
         }
-        own_chance.min(find_chance(sample, pooled))
     }
 
-    /// How many tries chance has had to produce such a rise. A symptom that has spared no request
-    /// since the change had only one.
+    /// How many opportunities there were for a false alarm. Usually each judgement is one. But an
+    /// unbroken run of hits must begin right at the change, which can happen only once.
     fn count_tries(&self) -> f64 {
         if self.spares_no_request() {
             1.0
@@ -289,53 +254,5 @@ impl<'a> Evidence<'a> {
             Symptom::Admissions => self.since.denials == 0,
             Symptom::Slow { .. } => self.share(self.since).hits >= self.since.successes.into(),
         }
-    }
-
-    /// Whether slowness remains, and only on this node, without the answers from cold caches.
-    fn outlasts_warm_up(&self) -> bool {
-        let Symptom::Slow { limit_ms, .. } = self.symptom else {
-            return true;
-        };
-        let change = RouteChange {
-            from: self.change.from.plus_ms(COLD_CACHE_MS),
-            ..self.change
-        };
-        let spans = select_spans_since(change, self.subject);
-        let Some(warm) = Self::collect(change, self.subject, self.symptom, spans, self.whole_past)
-        else {
-            return false;
-        };
-        // If peers are slow too, chance decides which answers exceed the bound.
-        let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
-        let limit_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
-        let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= limit_ms);
-        is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
-    }
-
-    /// Whether the rise outlasts the first moments, and is not fading.
-    fn is_lasting(&self, spans: &[Span]) -> bool {
-        let has_hits = |span: &&Span| self.share(span.counts).hits > 0;
-        let (Some(oldest), Some(newest)) =
-            (spans.iter().find(has_hits), spans.iter().rfind(has_hits))
-        else {
-            return false;
-        };
-        let whole = self.share(sum(spans));
-        if whole.hits < MIN_ROUTE_ANSWERS || newest.last.since(oldest.first) < LASTING_MS {
-            return false;
-        }
-
-        // The rise is fading if the latest answers show only a small part of it.
-        let window_start = newest.last.minus_ms(RECENT_WINDOW_MS);
-        let mut recent = RouteCounts::default();
-        for span in spans.iter().rev() {
-            if span.last < window_start && recent.answers() >= MIN_ROUTE_ANSWERS {
-                break;
-            }
-            recent += span.counts;
-        }
-        let base = self.share(self.before.counts);
-        let recent = self.share(recent);
-        recent.hits > 1 && recent.rise_over(base) > whole.rise_over(base) / FADING_DIVISOR
     }
 }

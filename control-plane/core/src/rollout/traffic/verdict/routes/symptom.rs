@@ -34,15 +34,7 @@ impl Symptom {
     /// Defines what is slow on a route with this `past`. Returns `None` if the answers `since` the
     /// change are not slow on average, or if the histogram cannot show it.
     pub fn find_slowness(past: RouteCounts, since: RouteCounts) -> Option<Self> {
-        let mean_ms = past.mean_time_ms()?;
-        // A few long polls must not make every time look usual.
-        let usual_bound = past
-            .slower
-            .iter()
-            .position(|count| *count <= past.timed / OUTLIER_ONE_IN);
-        let usual_ms =
-            usual_bound.map_or(mean_ms, |bound| mean_ms.min(TIME_BOUNDS_MS[bound].into()));
-
+        let usual_ms = find_usual_time_ms(past)?;
         let limit_ms = find_slow_limit_ms(usual_ms as f64) as u64;
         let new_ms = since.mean_time_ms().filter(|ms| *ms >= limit_ms)?;
 
@@ -123,6 +115,17 @@ impl Symptom {
             Self::Admissions => Share::new(share.total - share.hits, share.total),
             _ => share,
         }
+    }
+}
+
+/// The mean time of the answers, but at most the bound below which nine in ten stay. A few long
+/// polls must not make every time look usual.
+fn find_usual_time_ms(past: RouteCounts) -> Option<u64> {
+    let mean_ms = past.mean_time_ms()?;
+    let max_outliers = past.timed / OUTLIER_ONE_IN;
+    match past.slower.iter().position(|count| *count <= max_outliers) {
+        Some(bound) => Some(mean_ms.min(TIME_BOUNDS_MS[bound].into())),
+        None => Some(mean_ms),
     }
 }
 

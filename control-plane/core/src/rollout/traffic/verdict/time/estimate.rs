@@ -65,7 +65,9 @@ pub(super) fn mean_in_flight(counts: Counts, long_lived_connections: f64) -> f64
 /// Estimates the long-lived connections at the end of the node's history.
 ///
 /// The lowest reading alone would count steady traffic too. But only ordinary requests make the
-/// readings vary, by the square root of their number. So the variation tells how many there are.
+/// readings vary, and their standard deviation is the square root of their number. For example, a
+/// mean of 20 and a lowest reading of 14 suggest a deviation of 3. So 9 requests are ordinary, and
+/// 11 are long-lived.
 pub(super) fn estimate_long_lived_connections(node: History<'_>) -> f64 {
     let nothing_to_subtract = 0.0;
     let mean = mean_in_flight(node.last(JUST_BEFORE_MS), nothing_to_subtract);
@@ -76,7 +78,8 @@ pub(super) fn estimate_long_lived_connections(node: History<'_>) -> f64 {
     if node.last(SILENCE_MS).requests > 0 {
         return estimate;
     }
-    // A websocket may have opened after the lowest reading.
+    // No request has ended lately, so all that stayed in flight meanwhile is long-lived. This
+    // catches a websocket that opened after the lowest reading.
     estimate.max(find_lowest_reading(node, node.until.minus_ms(SILENCE_MS)))
 }
 

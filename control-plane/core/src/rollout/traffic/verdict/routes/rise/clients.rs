@@ -88,8 +88,8 @@ impl Evidence<'_> {
         peers_since.hits > 0 && were_alike && !deny_more_now
     }
 
-    /// Whether denials vanish because the former release denied everybody. If it let others in, a
-    /// route that never had a success is only closed, and must stay so.
+    /// Whether the denials vanish because the change repairs a *broken* route, on which the former
+    /// release denied valid clients. The opposite is a *closed* route, which denies on purpose.
     pub(super) fn is_fix(&self) -> bool {
         if self.symptom != Symptom::Admissions {
             return false;
@@ -97,16 +97,19 @@ impl Evidence<'_> {
         if self.has_admitted_lately(self.subject) {
             return self.have_denials_replaced_successes();
         }
+        // The route denied everybody. It was broken if it had worked earlier, or if the other
+        // routes of the change had no successes either.
+        self.has_ever_admitted() || !self.has_admitted_lately(Subject::Total)
+    }
+
+    /// Whether the route had any success before the change, except under a reverted change.
+    fn has_ever_admitted(&self) -> bool {
         let node = self.change.node;
         let changed_at = node.node_time(self.change.at);
-        let has_ever_admitted = node
-            .spans(self.subject)
+        node.spans(self.subject)
             .iter()
             .filter(|span| !past::was_reverted(node, span, self.change.reverted))
-            .any(|span| span.last <= changed_at && span.counts.successes > 0);
-        // A route that worked earlier was broken, not closed. So was one on a node where no route
-        // had successes.
-        has_ever_admitted || !self.has_admitted_lately(Subject::Total)
+            .any(|span| span.last <= changed_at && span.counts.successes > 0)
     }
 
     /// Whether the denials began recently, and left only a few successes, such as CORS preflights.
@@ -121,18 +124,29 @@ impl Evidence<'_> {
         were_most_denied && had_successes_collapsed
     }
 
-    /// Whether requests succeed under the former release: on the peers now, or else here before.
+    /// Whether the former release let requests through, judged by this node's latest answers before
+    /// the change.
     fn has_admitted_lately(&self, subject: Subject) -> bool {
-        let RouteChange {
-            node,
-            at,
-            peers,
-            reverted,
-            ..
-        } = self.change;
-        let past = past::collect(node, subject, at, reverted);
-        let (newer, _) = past::split_in_halves(past::cut_at_last_turn(&past, Symptom::Admissions));
-        let on_peers: RouteCounts = peers
+        let RouteChange { node, at, reverted, .. } = self.change;
+        let whole_past = past::collect(node, subject, at, reverted);
+        let since_denials_changed = past::cut_at_last_turn(&whole_past, Symptom::Admissions);
+        let (latest, _older) = past::split_in_halves(since_denials_changed);
+        let are_successes_stray = u64::from(latest.successes) * STRAY_ONE_IN <= latest.answers();
+        if are_successes_stray {
+            return false;
+        }
+
+        // Peers can refute that by having no success at all. Their successes prove nothing, because
+        // in the last wave they have the new release too.
+        let on_peers = self.sum_peer_answers_after_change(subject);
+        let min_answers = latest.answers().min(STRAY_ONE_IN);
+        let do_peers_deny_all = on_peers.answers() >= min_answers && on_peers.successes == 0;
+        !do_peers_deny_all
+    }
+
+    fn sum_peer_answers_after_change(&self, subject: Subject) -> RouteCounts {
+        let RouteChange { at, peers, .. } = self.change;
+        peers
             .iter()
             .flat_map(|peer| {
                 peer.spans(subject)
@@ -140,16 +154,10 @@ impl Evidence<'_> {
                     .filter(move |span| span.first > peer.node_time(at))
             })
             .map(|span| span.counts)
-            .sum();
-        // Only a lack of successes on the peers is evidence. Their successes prove nothing, because
-        // in the last wave they have the new release too.
-        let do_peers_deny_all =
-            on_peers.answers() >= newer.answers().min(STRAY_ONE_IN) && on_peers.successes == 0;
-        let has_successes = u64::from(newer.successes) * STRAY_ONE_IN > newer.answers();
-        has_successes && !do_peers_deny_all
+            .sum()
     }
 
-    /// Compares the successes with the number that the route's former rates promise.
+    /// Whether the route's usual clients get other answers, rather than a bot having come or gone.
     pub(super) fn affects_usual_clients(&self) -> bool {
         let before = self.before.counts;
         if before.answers() < MIN_ROUTE_ANSWERS {

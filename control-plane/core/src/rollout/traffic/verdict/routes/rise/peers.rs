@@ -11,8 +11,10 @@ use kctl_shared::time::Timestamp;
 
 use super::{Evidence, JUDGEMENTS};
 use crate::rollout::traffic::verdict::finding::Harm;
-use crate::rollout::traffic::verdict::routes::NodeRoutes;
 use crate::rollout::traffic::verdict::routes::fisher::find_chance;
+use crate::rollout::traffic::verdict::routes::past::{self, Stretch};
+use crate::rollout::traffic::verdict::routes::symptom::Symptom;
+use crate::rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, Subject};
 use crate::rollout::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
 /// Peers may have missed an outage with at most this chance. Outages are rare to begin with.
@@ -21,6 +23,33 @@ const PEER_CHANCE: f64 = 5e-3;
 const RARE_PEER_GRACE_MS: u64 = 25_000;
 /// The node's answers wait at most this long for those of a peer with a buffered log.
 const MAX_PEER_LAG_MS: u64 = 11_000;
+
+/// Sums the peers' answers before the change, back to where the symptom's share last rose or fell.
+pub(super) fn sum_before(change: RouteChange<'_>, subject: Subject, symptom: Symptom) -> RouteCounts {
+    let mut total = RouteCounts::default();
+    for peer in change.peers {
+        let no_excluded_periods = &[];
+        let past = past::collect(*peer, subject, change.at, no_excluded_periods);
+        total += Stretch::sum(past::cut_at_last_turn(&past, symptom)).counts;
+    }
+    total
+}
+
+/// Sums the peers' answers since the change.
+pub(super) fn sum_since(change: RouteChange<'_>, subject: Subject, symptom: Symptom) -> RouteCounts {
+    let mut total = RouteCounts::default();
+    for peer in change.peers {
+        let from = peer.node_time(change.from);
+        for span in peer.spans(subject).iter().filter(|span| span.last > from) {
+            // A span that began before the change counts only if it has hits. Good answers in it
+            // could be from before an outage.
+            if span.first > from || symptom.share_in(span.counts).hits > 0 {
+                total += span.counts;
+            }
+        }
+    }
+    total
+}
 
 impl<'a> Evidence<'a> {
     pub(super) fn is_shared_by_peers(&self) -> bool {
@@ -41,7 +70,8 @@ impl<'a> Evidence<'a> {
             .is_significantly_above(self.share(self.peers_before), Significance::Weak)
     }
 
-    /// A peer that cannot even list all its troubled routes has a large outage.
+    /// Whether a peer may have the same trouble without reporting it. That happens in a large
+    /// outage, when even the routes with changed answers are too many to list (`omits_changes`).
     pub(super) fn may_be_omitted_by_peer(&self) -> bool {
         let mut peers = self.change.peers.iter();
         peers.any(|peer| peer.watched.omits_changes && self.is_omitted_by(peer))
@@ -57,7 +87,8 @@ impl<'a> Evidence<'a> {
         let node = self.change.node;
         let peer_ends = self.change.peers.iter().map(NodeRoutes::complete_until);
         let common_end = peer_ends.fold(node.measured_at, Timestamp::min);
-        let end = node.node_time(common_end.max(node.measured_at.minus_ms(MAX_PEER_LAG_MS)));
+        let earliest_end = node.measured_at.minus_ms(MAX_PEER_LAG_MS);
+        let end = node.node_time(common_end.max(earliest_end));
         &self.spans[..self.spans.partition_point(|span| span.last <= end)]
     }
 
@@ -95,8 +126,9 @@ impl<'a> Evidence<'a> {
         find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
     }
 
-    /// Peers with hardly any requests on the route only delay the verdict, if the symptom spares no
-    /// request here: an outage would hardly begin at the very moment of the change.
+    /// Whether to blame the change although the peers have hardly any requests on the route. After
+    /// a grace period, it is enough that every request here has had the symptom: an outage would
+    /// hardly begin at the very moment of the change.
     fn has_waited_enough_for_peers(&self, sample: RouteCounts) -> bool {
         let watched_ms = self.change.node.measured_at.since(self.change.from);
         let on_peers = self.share(self.peers_since);

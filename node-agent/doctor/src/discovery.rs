@@ -52,24 +52,27 @@ struct StartCommand {
 }
 
 impl StartCommand {
-    /// Parses a command line. An interpreter or a wrapper may come before `kong`.
+    /// Parses a command line such as `sh -c /bin/kong start --conf '/a.conf';`. An interpreter or a
+    /// wrapper may come before `kong`.
     fn parse(words: &[String]) -> Option<Self> {
-        let is_start = |pair: &[String]| {
-            Path::new(&pair[0]).ends_with("kong")
-                && matches!(pair[1].as_str(), "start" | "restart" | "prepare")
-        };
-        let words = &words[words.windows(2).position(is_start)?..];
-        let option = |names: [&str; 2]| {
-            let value = words
-                .windows(2)
-                .find(|pair| names.contains(&pair[0].as_str()))?;
-            Some(PathBuf::from(value[1].trim_matches(['"', '\'', ';'])))
-        };
+        let kong_position = words
+            .windows(2)
+            .position(|pair| starts_kong(&pair[0], &pair[1]))?;
+        let words = &words[kong_position..];
         Some(Self {
             bin: (&words[0]).into(),
-            conf: option(["-c", "--conf"]),
-            prefix: option(["-p", "--prefix"]),
+            conf: find_path_option(words, ["-c", "--conf"]),
+            prefix: find_path_option(words, ["-p", "--prefix"]),
         })
+    }
+
+    /// Makes the paths in the options absolute. Relative ones begin in `working_dir`.
+    fn with_absolute_paths(self, working_dir: &Path) -> Self {
+        Self {
+            bin: self.bin,
+            conf: self.conf.map(|path| working_dir.join(path)),
+            prefix: self.prefix.map(|path| working_dir.join(path)),
+        }
     }
 
     /// The start command in the command line of a process above Kong's master.
@@ -96,6 +99,18 @@ impl StartCommand {
     }
 }
 
+fn starts_kong(program: &str, subcommand: &str) -> bool {
+    Path::new(program).ends_with("kong") && matches!(subcommand, "start" | "restart" | "prepare")
+}
+
+/// The word after the option with one of these `names`, without a shell's punctuation.
+fn find_path_option(words: &[String], names: [&str; 2]) -> Option<PathBuf> {
+    let option_and_value = words
+        .windows(2)
+        .find(|pair| names.contains(&pair[0].as_str()))?;
+    Some(option_and_value[1].trim_matches(['"', '\'', ';']).into())
+}
+
 fn not_located(why: impl Into<String>, option: &str) -> Fault {
     Fault::new(Code::KONG_NOT_LOCATED, why).hint(format!("name it with {option}"))
 }
@@ -111,27 +126,19 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
 
     let unit_start = unit.as_ref().and_then(StartCommand::of);
     let bin = find_executable(options, unit_start.as_ref())?;
-    let is_conf_from_process = unit_start.is_none() && options.conf.is_none();
-    let start = unit_start.or_else(|| tree.as_ref().and_then(StartCommand::of_ancestors));
+    let working_dir = find_working_dir(known_prefix.as_deref(), unit.as_ref());
+    let start = match (unit_start, &tree) {
+        (Some(start), _) => Some(start.with_absolute_paths(&working_dir)),
+        (None, Some(tree)) => find_start_in_processes(tree, &working_dir, options)?,
+        (None, None) => None,
+    };
 
-    // Relative paths of the start command begin in Kong's working directory.
-    let directory = known_prefix
-        .as_deref()
-        .map(working_directory::of)
-        .or_else(|| unit.as_ref()?.directory());
-    let absolute = |path: &PathBuf| directory.as_deref().unwrap_or(Path::new("/")).join(path);
-    let start_conf = start.as_ref().and_then(|start| start.conf.as_ref());
-    let start_prefix = start.as_ref().and_then(|start| start.prefix.as_ref());
-    let named_conf = options.conf.clone().or(start_conf.map(absolute));
-    if is_conf_from_process
-        && let Some(conf) = &named_conf
-        && let Some(tree) = &tree
-    {
-        check_conf_from_process(conf, tree)?;
-    }
+    let start_conf = start.as_ref().and_then(|start| start.conf.clone());
+    let start_prefix = start.as_ref().and_then(|start| start.prefix.clone());
+    let named_conf = options.conf.clone().or(start_conf);
     let mut location = KongLocation {
-        conf: named_conf.clone().unwrap_or_else(locate::conf),
-        prefix: known_prefix.or(start_prefix.map(absolute)),
+        conf: named_conf.unwrap_or_else(locate::conf),
+        prefix: known_prefix.or(start_prefix),
         bin,
         nginx_conf: options.nginx_conf.clone(),
         // No token, certificate or key for the Admin API is configured yet.
@@ -142,7 +149,7 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
 
     // A start command without `--conf` reads the default file. Without any command, that is a
     // guess.
-    if named_conf.is_none() && start.is_none() {
+    if options.conf.is_none() && start.is_none() {
         location.conf = guess_conf(&location, tree.is_some()).await?;
     }
     ensure_files_exist(&location)?;
@@ -155,6 +162,33 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         conf: location.conf,
         nginx_conf: location.nginx_conf,
     })
+}
+
+/// The directory that Kong runs in, or would be started in.
+fn find_working_dir(prefix: Option<&Path>, unit: Option<&Unit>) -> PathBuf {
+    match prefix {
+        Some(prefix) => working_directory::of(prefix),
+        None => unit.and_then(Unit::directory).unwrap_or_else(|| "/".into()),
+    }
+}
+
+/// Finds the start command in the processes above Kong's master. Checks the kong.conf that it
+/// names, unless the user's option overrides that.
+fn find_start_in_processes(
+    tree: &ProcessTree,
+    working_dir: &Path,
+    options: &KongSection,
+) -> Result<Option<StartCommand>, Fault> {
+    let Some(start) = StartCommand::of_ancestors(tree) else {
+        return Ok(None);
+    };
+    let start = start.with_absolute_paths(working_dir);
+    if options.conf.is_none()
+        && let Some(conf) = &start.conf
+    {
+        check_conf_from_process(conf, tree)?;
+    }
+    Ok(Some(start))
 }
 
 /// Finds the prefix from the options, or that of the running Kong. `None` if neither tells.
@@ -196,24 +230,23 @@ fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
 /// Checks a kong.conf whose path comes only from the command line of a process. Kong's user can
 /// forge that command line, and must not be able to make root edit an arbitrary file.
 fn check_conf_from_process(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
-    // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
-    let is_trusted = |file: ConfFile| {
-        let (owner, _group) = file.owner;
-        owner == tree.rights.user || file.is_clearly_kongs()
-    };
     // The risk exists only if kctl runs as root and Kong does not.
-    if tree.rights.drops_root()
-        && ConfFile::read(conf, Dialect::default().grammar).is_ok_and(|file| !is_trusted(file))
-    {
-        return Err(not_located(
-            format!(
-                "Kong's command line names {}, which does not look like a kong.conf",
-                conf.display()
-            ),
-            "--conf",
-        ));
+    if !tree.rights.drops_root() {
+        return Ok(());
     }
-    Ok(())
+    let Ok(file) = ConfFile::read(conf, Dialect::default().grammar) else {
+        return Ok(());
+    };
+    // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
+    let (owner, _group) = file.owner;
+    if owner == tree.rights.user || file.is_clearly_kongs() {
+        return Ok(());
+    }
+    let why = format!(
+        "Kong's command line names {}, which does not look like a kong.conf",
+        conf.display()
+    );
+    Err(not_located(why, "--conf"))
 }
 
 /// The prefix that the file names, if Kong has used it. So a kong.conf is enough to choose one of
@@ -232,7 +265,7 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
 /// The unit of the running Kong, else the one of Kong's package.
 fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
     // A Kong that was started from a shell is in that shell's unit, such as ssh.service. Ignore
-    // such a unit: the setup would add kctl's command for Kong's start to it.
+    // such a unit, because the setup would treat it as Kong's and add a command to it.
     let running = tree.and_then(|tree| {
         let master = tree.master.pid;
         Unit::of_process(master)

@@ -2,18 +2,18 @@
 //!
 //! Kong's settings appear in three forms. [`Conf`] is kong.conf as written. [`PreparedConf`] is
 //! what the last `kong prepare` has rendered into the prefix, which the next reload loads. [`Api`]
-//! has what the running Kong reports. The methods at the end word the advice that many checks
-//! share.
+//! has what the running Kong reports.
+
+mod advice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_agent_core::gateway::{Crash, UncaughtError};
-use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
+use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::{Readiness, Root};
-use kctl_kong::environment;
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
 use kctl_kong::process::plugin_servers::Outage;
 use kctl_shared::codes::Code;
@@ -41,7 +41,8 @@ pub struct Facts {
     /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start
     /// there.
     pub working_dir: PathBuf,
-    /// The dialect of this Kong, or of the newest known one if its version is unknown.
+    /// The files and formats of this version of Kong, or of the newest one if the version is
+    /// unknown.
     pub dialect: Dialect,
     /// The answer of `kong version`.
     pub version: Option<Result<String, Failure>>,
@@ -62,14 +63,16 @@ pub struct Facts {
     /// Workers that ended abnormally in the last minute.
     pub crashes: Vec<Crash>,
     /// The files of every plugin that is listed or in use, and neither bundled with Kong nor
-    /// external.
+    /// run by a plugin server.
     pub plugins: BTreeMap<String, PluginFiles>,
     pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed_bundled_plugins: BTreeMap<String, PathBuf>,
     /// The errors of a *scratch Kong*: a second Kong that the doctor starts in a temporary prefix,
-    /// with the plugins of kong.conf. Empty if all plugins load, and also if the list is empty or
-    /// unreadable and so was not tested. `None` if the test has no result for another reason.
+    /// with the plugins of kong.conf.
+    ///
+    /// - `None`: the test has no result.
+    /// - Empty: all plugins load, or kong.conf has no readable names to test.
     pub load_failures: Option<Vec<LoadFailure>>,
     /// Why that test did not run, or ran only in part.
     pub untested_reason: Option<Failure>,
@@ -230,7 +233,7 @@ pub struct PluginFiles {
     pub unreadable: Vec<PathBuf>,
     /// The user that the workers run as.
     pub worker_uid: u32,
-    /// Set if the files do not match the digest in their path.
+    /// Set if kctl installed the files, and they no longer match the digest of their release.
     pub digest_mismatch: Option<String>,
     /// The sign that the plugin was written for Kong before 3.0.
     pub old_style_sign: Option<String>,
@@ -377,7 +380,7 @@ impl Facts {
     pub fn running_plugin_list(&self) -> Option<Vec<String>> {
         let mut names = self.root()?.configured_plugins.clone()?;
         if self.plugins_key() == "custom_plugins" {
-            // Kong always loads its bundled plugins.
+            // A Kong with this old key always loads its bundled plugins, without listing them.
             names.insert(0, "bundled".into());
         }
         Some(names)
@@ -393,81 +396,5 @@ impl Facts {
             failure.code,
             Code::KONG_VERSION_UNKNOWN | Code::KONG_VERSION_UNSUPPORTED
         )
-    }
-
-    /// Where Kong's settings are, for messages.
-    pub fn conf_name(&self) -> String {
-        match self.conf_source {
-            ConfSource::File => self.conf_path.display().to_string(),
-            ConfSource::Both => format!("{} or Kong's environment", self.conf_path.display()),
-            ConfSource::Environment => "Kong's environment".into(),
-        }
-    }
-
-    /// Where one setting is, for messages.
-    pub fn setting(&self, key: &str) -> String {
-        let line = format!("`{key}` in {}", self.conf_path.display());
-        let variable = environment::variable(key);
-        match self.conf_source {
-            ConfSource::File => line,
-            ConfSource::Both => format!("{variable} if that is set, else {line}"),
-            ConfSource::Environment => variable,
-        }
-    }
-
-    /// The advice to give a setting this value, and to load it.
-    pub fn advise_setting(&self, key: &str, value: &str) -> String {
-        let how = match self.conf_source {
-            ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
-            ConfSource::Both | ConfSource::Environment => {
-                format!("set {}='{value}'", environment::variable(key))
-            }
-        };
-        self.then_load(&how)
-    }
-
-    /// The advice to do `step`, and to load kong.conf.
-    pub fn then_load(&self, step: &str) -> String {
-        format!("{step}, then: {}", self.load_command())
-    }
-
-    /// ` -c CONF`, for commands that are shown; empty without a file.
-    pub fn conf_flag(&self) -> String {
-        match self.conf_source {
-            ConfSource::File | ConfSource::Both => format!(" -c {}", self.conf_path.display()),
-            ConfSource::Environment => String::new(),
-        }
-    }
-
-    /// `-c CONF -p PREFIX`, for commands that are shown.
-    pub fn flags(&self) -> String {
-        let mut flags = self.conf_flag();
-        // For a version of Kong without a prepared configuration, the file itself sets the prefix.
-        if self.dialect.prepared_file.is_some() {
-            flags += &format!(" -p {}", self.prefix.display());
-        }
-        flags.trim_start().to_owned()
-    }
-
-    /// The command that makes Kong load kong.conf.
-    pub fn load_command(&self) -> String {
-        match self.dialect.reload_method {
-            _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
-            _ if self.conf_source == ConfSource::Environment => {
-                "start Kong or its container again".into()
-            }
-            ReloadMethod::Reload => {
-                format!("kong prepare {} && {}", self.flags(), self.reload_command())
-            }
-            ReloadMethod::Restart => format!("kong restart {}", self.flags()),
-        }
-    }
-
-    /// The command that reloads Kong without reading kong.conf.
-    pub fn reload_command(&self) -> String {
-        match self.dialect.prepared_file {
-            Some(_) => format!("kong reload -p {}", self.prefix.display()),
-            None => format!("kong reload {}", self.flags()),
-        }
     }
 }

@@ -12,21 +12,22 @@ mod access_log;
 mod location;
 mod lua_errors;
 mod misplaced;
+mod other_confs;
 mod overridden_paths;
 mod plugins;
 mod servers;
 mod trials;
+mod version;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_host::durable::{self, sorted_entries};
+use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
-use kctl_kong::installation::locate;
 use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
@@ -46,21 +47,7 @@ const AGE_MARGIN_TICKS: u64 = 200;
 /// Collects all facts; `progress` is called with the name of each step.
 pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong version");
-    // The dialect describes the files and formats of this version of Kong.
-    let (version, dialect) = match trials::read_version(location).await {
-        Ok((version, dialect)) => (Ok(version), dialect),
-        // Go on as if it were the newest Kong, because the files can still be checked.
-        Err(failure) => (Err(failure), Default::default()),
-    };
-    let prefix = location.prefix(dialect.grammar);
-    let is_runnable = version.is_ok();
-    let mut facts = Facts {
-        conf_path: location.conf.clone(),
-        prefix,
-        dialect: dialect.clone(),
-        version: Some(version),
-        ..Facts::default()
-    };
+    let mut facts = identify_kong(location).await;
     if facts.has_unsupported_version() {
         return facts;
     }
@@ -68,27 +55,13 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     progress("kong.conf and the prefix");
     let tree = ProcessTree::of(&facts.prefix);
     let cli = location.cli(&facts.prefix);
-    let settings = location.settings(dialect.grammar, tree.is_some(), &cli);
+    let settings = location.settings(facts.dialect.grammar, tree.is_some(), &cli);
     let file = settings.as_ref().map(|settings| &settings.file);
     let env_result = prepared_env(file, &facts);
     let env = env_result.as_ref().ok();
-    facts.conf_source = settings
-        .as_ref()
-        .map(|settings| settings.source)
-        .unwrap_or_default();
-    facts.processes = describe_processes(&facts.prefix, tree.as_ref(), env);
-    facts.working_dir = working_directory::of(&facts.prefix);
-    facts.environment = start_environment::of(tree.as_ref());
-    facts.conf = Some(match &settings {
-        Ok(settings) => Ok(describe_conf(settings, env, location, dialect.grammar)),
-        Err(failure) => Err(failure.clone()),
-    });
-    facts.prepared = Some(match &env_result {
-        Ok(env) => Ok(describe_prepared(env, &facts)),
-        Err(failure) => Err(failure.clone()),
-    });
-    facts.disk_shortage = durable::find_shortage(&facts.prefix);
-    facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
+    record_processes(&mut facts, tree.as_ref(), env);
+    record_conf(&mut facts, location, settings.as_ref(), env);
+    record_prefix(&mut facts, env_result.as_ref());
 
     if let Some(env) = env
         && facts.is_running()
@@ -99,13 +72,10 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     // Read the logs after the requests, because a failing Admin API writes its error there.
     read_logs(&mut facts, location, env, tree.as_ref());
 
-    let config_home = match file {
-        Ok(file) => Some(ConfigHome::from_settings(|key| file.conf.get(key))),
-        Err(_) => env.map(KongEnv::home),
-    };
-    facts.database.is_used = config_home == Some(ConfigHome::Database);
+    facts.database.is_used = uses_database(file.ok(), env);
 
     let worker_user = plugins::find_worker_user(tree.as_ref(), &cli.identity, &facts, env);
+    let is_runnable = matches!(facts.version, Some(Ok(_)));
     if let Ok(file) = file
         && is_runnable
     {
@@ -132,6 +102,63 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
         facts.api.uses = find_uses(location, env, &facts).await;
     }
     facts
+}
+
+/// Collects the first facts: Kong's version and its prefix.
+async fn identify_kong(location: &KongLocation) -> Facts {
+    // The dialect describes the files and formats of this version of Kong.
+    let (version, dialect) = match version::read_version(location).await {
+        Ok((version, dialect)) => (Ok(version), dialect),
+        // Go on as if it were the newest Kong, because the files can still be checked.
+        Err(failure) => (Err(failure), Default::default()),
+    };
+    Facts {
+        conf_path: location.conf.clone(),
+        prefix: location.prefix(dialect.grammar),
+        dialect,
+        version: Some(version),
+        ..Facts::default()
+    }
+}
+
+fn record_processes(facts: &mut Facts, tree: Option<&ProcessTree>, env: Option<&KongEnv>) {
+    facts.processes = describe_processes(&facts.prefix, tree, env);
+    facts.working_dir = working_directory::of(&facts.prefix);
+    facts.environment = start_environment::of(tree);
+}
+
+fn record_conf(
+    facts: &mut Facts,
+    location: &KongLocation,
+    settings: Result<&Settings, &Failure>,
+    env: Option<&KongEnv>,
+) {
+    match settings {
+        Ok(settings) => {
+            let conf = describe_conf(settings, env, location, facts.dialect.grammar);
+            facts.conf_source = settings.source;
+            facts.conf = Some(Ok(conf));
+        }
+        Err(failure) => facts.conf = Some(Err(failure.clone())),
+    }
+}
+
+/// Must run after [`record_processes`], because it checks the rights of the master's user.
+fn record_prefix(facts: &mut Facts, env: Result<&KongEnv, &Failure>) {
+    facts.prepared = Some(match env {
+        Ok(env) => Ok(describe_prepared(env, facts)),
+        Err(failure) => Err(failure.clone()),
+    });
+    facts.disk_shortage = durable::find_shortage(&facts.prefix);
+    facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
+}
+
+fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
+    let home = match file {
+        Some(file) => Some(ConfigHome::from_settings(|key| file.conf.get(key))),
+        None => env.map(KongEnv::home),
+    };
+    home == Some(ConfigHome::Database)
 }
 
 fn read_logs(
@@ -178,7 +205,7 @@ fn describe_conf(
 ) -> Conf {
     let file = &settings.file;
     let better_matches = env
-        .map(|env| find_better_matches(&location.conf, &file.conf.to_map(), env, grammar))
+        .map(|env| other_confs::find_better_matches(&location.conf, &file.conf.to_map(), env, grammar))
         .unwrap_or_default();
     let is_newer_than_prepared = env.is_some_and(|env| file.modified > env.modified);
     let (lines, lua_path) = match grammar {
@@ -208,12 +235,6 @@ fn describe_conf(
     .with_text(&file.conf, lines)
 }
 
-/// Whether the value in `.kong_env` can be compared with the file's. Listeners may differ in text
-/// but mean the same.
-fn is_comparable(key: &str) -> bool {
-    !key.ends_with("_listen")
-}
-
 /// Normalizes switches, which Kong always renders as `true` and `false`.
 pub(crate) fn normalize_switch(value: &str) -> &str {
     match value {
@@ -221,72 +242,6 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
         "off" => "false",
         value => value,
     }
-}
-
-/// Finds other files from which Kong may have been started, if the file at `path` contradicts the
-/// running settings. Searches beside that file and in Kong's default places.
-fn find_better_matches(
-    path: &Path,
-    values: &BTreeMap<String, String>,
-    env: &KongEnv,
-    grammar: Grammar,
-) -> Vec<PathBuf> {
-    if matches!(grammar, Grammar::Yml(_)) {
-        return Vec::new();
-    }
-    let contradicted_keys = find_contradicted_keys(values, env);
-    if contradicted_keys.is_empty() {
-        return Vec::new();
-    }
-
-    let siblings = path.parent().map(sorted_entries).unwrap_or_default();
-    let siblings = siblings.into_iter().filter(|sibling| {
-        sibling
-            .extension()
-            .is_some_and(|extension| extension == "conf")
-    });
-    let mut candidates: Vec<PathBuf> = siblings.chain(locate::default_conf_paths()).collect();
-    candidates.sort();
-    candidates.dedup();
-    let real_path = std::fs::canonicalize(path).ok();
-    candidates.retain(|other| {
-        let Ok(file) = ConfFile::read(other, grammar) else {
-            return false;
-        };
-        let other_values = file.conf.to_map();
-        let is_other_file = std::fs::canonicalize(other).ok() != real_path;
-        // Kong cannot have been prepared from a file that was written later.
-        let is_old_enough = file.modified <= env.modified;
-        is_other_file && is_old_enough && explains_prepared(&other_values, &contradicted_keys, env)
-    });
-    candidates
-}
-
-/// Whether a file with these `values` agrees with the prepared configuration, and also sets one of
-/// the `contradicted_keys` to its prepared value.
-fn explains_prepared(
-    values: &BTreeMap<String, String>,
-    contradicted_keys: &BTreeSet<String>,
-    env: &KongEnv,
-) -> bool {
-    let has_same_prefix = values.get("prefix").map(String::as_str) == env.get("prefix");
-    let explains_a_key = contradicted_keys.iter().any(|key| {
-        values.get(key).map(|value| normalize_switch(value)) == env.get(key).map(normalize_switch)
-    });
-    has_same_prefix && find_contradicted_keys(values, env).is_empty() && explains_a_key
-}
-
-/// Finds the keys of a file whose `values` differ from the prepared ones.
-fn find_contradicted_keys(values: &BTreeMap<String, String>, env: &KongEnv) -> BTreeSet<String> {
-    values
-        .iter()
-        .filter(|(key, value)| is_comparable(key) && !value.is_empty())
-        .filter(|(key, value)| {
-            env.get(key)
-                .is_some_and(|running| normalize_switch(running) != normalize_switch(value))
-        })
-        .map(|(key, _)| key.clone())
-        .collect()
 }
 
 fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
@@ -317,14 +272,14 @@ fn describe_processes(
     tree: Option<&ProcessTree>,
     env: Option<&KongEnv>,
 ) -> Processes {
-    let pid = process::pid_file(prefix);
+    let pid_file = process::pid_file(prefix);
     let to_stale_file = |(path, pid)| StalePidFile {
         path,
         pid,
         other_process: process::describe(pid),
     };
     let Some(tree) = tree else {
-        let stale_pid = pid.map(to_stale_file);
+        let stale_pid = pid_file.map(to_stale_file);
         return Processes {
             stale_pid,
             orphans: process::orphans(prefix),
@@ -334,7 +289,6 @@ fn describe_processes(
 
     let now = process::ticks_now();
     let age = |started: u64| now.saturating_sub(started) / process::ticks_per_second();
-    let prepared_at = env.map(|env| process::ticks_of(env.modified));
     Processes {
         state: if tree.stopped {
             State::Suspended
@@ -344,10 +298,7 @@ fn describe_processes(
         master: tree.master.pid,
         user: tree.rights.user,
         serving: tree.serving().count(),
-        older_than_prepared: prepared_at.is_some_and(|at| {
-            tree.serving()
-                .any(|worker| worker.started + AGE_MARGIN_TICKS < at)
-        }),
+        older_than_prepared: env.is_some_and(|env| has_worker_older_than(tree, env)),
         youngest_worker_age: tree
             .serving()
             .map(|worker| age(worker.started))
@@ -357,11 +308,18 @@ fn describe_processes(
             .draining()
             .map(|worker| (worker.pid, age(worker.started)))
             .collect(),
-        stale_pid: pid
+        stale_pid: pid_file
             .filter(|(_, pid)| *pid != tree.master.pid)
             .map(to_stale_file),
         orphans: Vec::new(),
     }
+}
+
+/// Whether a worker that takes connections started before `.kong_env` was written.
+fn has_worker_older_than(tree: &ProcessTree, env: &KongEnv) -> bool {
+    let prepared_at = process::ticks_of(env.modified);
+    tree.serving()
+        .any(|worker| worker.started + AGE_MARGIN_TICKS < prepared_at)
 }
 
 /// Finds why Kong's master cannot write to the prefix. If Kong is down, assumes this process's
@@ -417,21 +375,26 @@ async fn find_uses(
 
     for name in facts.in_use().into_iter().flatten() {
         let is_missing = !facts.is_loaded(name) || !listed.contains(name);
-        if is_missing
-            && let Ok(plugin) = PluginName::parse(name)
-            && let Ok(Ok(entities)) =
-                tokio::time::timeout(HTTP_TIMEOUT, admin.entities(&plugin)).await
-        {
-            // A global configuration has no target.
-            let targets = entities.into_iter().map(|entity| {
-                if entity.target.is_empty() {
-                    entity.scope
-                } else {
-                    entity.target
-                }
-            });
-            uses.insert(name.clone(), targets.collect());
+        if is_missing && let Some(targets) = list_targets(&admin, name).await {
+            uses.insert(name.clone(), targets);
         }
     }
     uses
+}
+
+/// What each configuration of the plugin is attached to. `None` if Kong does not tell in time.
+async fn list_targets(admin: &AdminApi, name: &str) -> Option<Vec<String>> {
+    let plugin = PluginName::parse(name).ok()?;
+    let answer = tokio::time::timeout(HTTP_TIMEOUT, admin.entities(&plugin))
+        .await
+        .ok()?;
+    // A global configuration has no target, and its scope is the word `global`.
+    let targets = answer.ok()?.into_iter().map(|entity| {
+        if entity.target.is_empty() {
+            entity.scope
+        } else {
+            entity.target
+        }
+    });
+    Some(targets.collect())
 }

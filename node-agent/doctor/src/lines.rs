@@ -118,16 +118,12 @@ pub fn is_secret(key: &str) -> bool {
 }
 
 /// Puts a backslash before each `#` that the value's writer did not mean as the start of a comment.
-/// `None` if there is no such `#`.
+/// So `summer#26 # a note` becomes `summer\#26 # a note`. `None` if there is no such `#`.
 fn escape_hashes(key: &str, value: &str) -> Option<String> {
-    let (meant, comment) = split_quoted(value).unwrap_or_else(|| {
-        let comment =
-            unescaped_hashes(value).find(|at| starts_comment(key, &value[..*at], &value[at + 1..]));
-        value.split_at(comment.unwrap_or(value.len()))
-    });
-    let needs_escape = unescaped_hashes(meant).next().is_some();
+    let (intended, comment) = split_quoted(value).unwrap_or_else(|| split_unquoted(key, value));
+    let needs_escape = unescaped_hashes(intended).next().is_some();
     // Unescape first, so that an existing `\#` gets no second backslash.
-    needs_escape.then(|| meant.replace("\\#", "#").replace('#', "\\#") + comment)
+    needs_escape.then(|| intended.replace("\\#", "#").replace('#', "\\#") + comment)
 }
 
 /// The text inside quotation marks, and the comment after them.
@@ -136,6 +132,13 @@ fn split_quoted(value: &str) -> Option<(&str, &str)> {
         .iter()
         .find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote))?;
     (rest.is_empty() || rest.trim_start().starts_with('#')).then_some((inner, rest))
+}
+
+/// The text that a person reads as the value, and the comment after it.
+fn split_unquoted<'a>(key: &str, value: &'a str) -> (&'a str, &'a str) {
+    let comment_start =
+        unescaped_hashes(value).find(|at| starts_comment(key, &value[..*at], &value[at + 1..]));
+    value.split_at(comment_start.unwrap_or(value.len()))
 }
 
 /// Whether a person reads the `#` between `before` and `after` as the start of a comment.

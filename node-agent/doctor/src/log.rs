@@ -26,48 +26,74 @@ pub fn read(paths: &[PathBuf]) -> LogMessages {
     merged
 }
 
+/// Tells which process wrote an entry. Only a log at the level `notice` shows the role of a pid. In
+/// any other log, each process may have any role.
+struct Writers {
+    has_notices: bool,
+    /// The master, which is known once it has begun a reload.
+    reloading_pid: Option<i32>,
+    /// Empty if the log does not name them.
+    newest_workers: Vec<i32>,
+}
+
+impl Writers {
+    /// False for a `kong` command that tests a configuration, and writes to the same file.
+    fn may_be_master(&self, pid: i32) -> bool {
+        !self.has_notices || self.reloading_pid == Some(pid)
+    }
+
+    /// False for a worker of an earlier configuration, which logs its errors until it ends.
+    fn may_be_current_worker(&self, pid: i32) -> bool {
+        self.newest_workers.is_empty() || self.newest_workers.contains(&pid)
+    }
+}
+
 /// Reads the log in order; each successful load discards the messages before it.
 fn parse(text: &str) -> LogMessages {
-    let mut messages = LogMessages::default();
     let entries = entry::entries(text);
-    // `kong` commands that test a configuration write to the same file. Only messages of the master
-    // are about a reload, and only a log at the level `notice` tells which process that is.
-    let mut reloading_pid = None;
-    let has_notices = entries.iter().any(|entry| entry.level == Level::Notice);
-    // Workers of an earlier configuration log its errors until they end.
-    let workers = newest_workers(&entries);
-    let are_workers_known = !workers.is_empty();
+    let mut writers = Writers {
+        has_notices: entries.iter().any(|entry| entry.level == Level::Notice),
+        reloading_pid: None,
+        newest_workers: newest_workers(&entries),
+    };
 
+    let mut messages = LogMessages::default();
     for entry in &entries {
-        // If the log does not tell the processes apart, every entry counts.
-        let may_be_current_worker = !are_workers_known || workers.contains(&entry.pid);
-        let may_be_master = !has_notices || Some(entry.pid) == reloading_pid;
-
         if error_log::starts_workers(entry) {
             messages = LogMessages::default();
         } else if entry.process_message() == Some(phrases::RELOAD_BEGINS) {
             // A reload begins, so the errors of the previous attempt are out of date.
             messages.reload_error = None;
             messages.emergency = None;
-            reloading_pid = Some(entry.pid);
-        } else if may_be_current_worker && let Some(why) = error_log::parse_iterator_failure(entry)
-        {
-            // Kong could not rebuild its plugins iterator, and so ignores changed configurations.
-            messages.stale_iterator = Some(why);
-        } else if let Some(error) = error_log::classify_error(entry) {
-            let is_relevant = match error {
-                LoggedError::InitFailed(_) => true,
-                LoggedError::Emergency(_) => may_be_master,
-                LoggedError::WorkerInit(_) | LoggedError::Unsafe(_) | LoggedError::Runtime(_) => {
-                    may_be_current_worker
-                }
-            };
-            if is_relevant {
-                record_error(&mut messages, error);
-            }
+            writers.reloading_pid = Some(entry.pid);
+        } else {
+            record_entry(&mut messages, entry, &writers);
         }
     }
     messages
+}
+
+/// Stores the error in `entry`, if it has one that is about the current configuration.
+fn record_entry(messages: &mut LogMessages, entry: &Entry<'_>, writers: &Writers) {
+    let may_be_current_worker = writers.may_be_current_worker(entry.pid);
+    if may_be_current_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
+        // Kong could not rebuild its plugins iterator, and so ignores changed configurations.
+        messages.stale_iterator = Some(why);
+        return;
+    }
+    let Some(error) = error_log::classify_error(entry) else {
+        return;
+    };
+    let is_relevant = match error {
+        LoggedError::InitFailed(_) => true,
+        LoggedError::Emergency(_) => writers.may_be_master(entry.pid),
+        LoggedError::WorkerInit(_) | LoggedError::Unsafe(_) | LoggedError::Runtime(_) => {
+            may_be_current_worker
+        }
+    };
+    if is_relevant {
+        record_error(messages, error);
+    }
 }
 
 /// Stores `error`, unless an earlier message of the same kind says more.

@@ -31,6 +31,7 @@ pub struct Note {
     pub settings: Vec<String>,
 }
 
+/// `None` if there is nothing to advise.
 pub fn check_access_log(facts: &Facts) -> Option<Note> {
     let log = facts.access_log.as_ref()?;
     if has_unloaded_edit(facts) {
@@ -46,6 +47,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
         },
     };
     let spots = blind_spots::list(&spots);
+    // The list begins with the gravest blind spot, and is empty for a complete log.
     let &(gravest, _) = spots.first()?;
 
     let cure = choose_cure(log);

@@ -6,11 +6,11 @@
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kctl_kong::environment::variable;
 
-use super::facts::Facts;
+use super::facts::{Conf, Facts};
 
 /// If at least so many settings differ from the file, Kong was started with another file.
 const OTHER_FILE_THRESHOLD: usize = 3;
@@ -82,14 +82,8 @@ pub fn origin(facts: &Facts) -> Origin {
     let Some(conf) = facts.conf() else {
         return Origin::Conf;
     };
-    // A file that sets another prefix belongs to another Kong. A relative prefix matches if the
-    // real one ends with it.
-    let names_other_prefix = facts.prepared().is_some()
-        && conf.values.get("prefix").is_some_and(|prefix| {
-            let written = PathBuf::from(prefix);
-            written != facts.prefix && !facts.prefix.ends_with(&written)
-        });
-    if names_other_prefix {
+    if facts.prepared().is_some() && names_other_prefix(conf, &facts.prefix) {
+        // The file belongs to another Kong.
         return Origin::OtherConf(conf.better_matches.first().cloned());
     }
 
@@ -104,7 +98,20 @@ pub fn origin(facts: &Facts) -> Origin {
         return Origin::Environment;
     }
 
+    guess_origin(conf, &difference)
+}
+
+/// Whether the file sets another prefix. A relative prefix matches if the real one ends with it.
+fn names_other_prefix(conf: &Conf, real_prefix: &Path) -> bool {
+    conf.values
+        .get("prefix")
+        .is_some_and(|written| !real_prefix.ends_with(written))
+}
+
+/// Guesses the cause of a difference that the visible variables do not explain.
+fn guess_origin(conf: &Conf, difference: &Difference) -> Origin {
     let has_many_differences = difference.contradicted.len() >= OTHER_FILE_THRESHOLD;
+    // Another file on this machine that agrees with the prepared settings.
     let better_match = conf.better_matches.first().cloned();
     // A later edit explains the difference, unless the evidence for another file is strong.
     if conf.is_newer_than_prepared {

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::plural;
 
 use super::causes::{CONF_LINES, DATABASE};
-use super::facts::ConfSource;
+use super::facts::{Conf, ConfSource};
 use super::{Facts, Finding};
 
 /// Kong reads a value of kong.conf differently than it was meant, or the doctor cannot tell.
@@ -83,11 +83,8 @@ fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 
 fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    let has_loaded = facts.has_passed_load_test() && facts.untested_reason.is_none();
     if let Some(conf) = facts.conf()
-        && has_loaded
-        // No scratch Kong runs with a list that cannot be read.
-        && conf.plugin_list_error.is_none()
+        && has_list_loaded(facts, conf)
         && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])
     {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();
@@ -126,9 +123,19 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     sentences
 }
 
+/// Whether a scratch Kong has really loaded the list of plugins, with all checks.
+fn has_list_loaded(facts: &Facts, conf: &Conf) -> bool {
+    // No scratch Kong runs with a list that cannot be read.
+    if conf.plugin_list_error.is_some() {
+        return false;
+    }
+    facts.has_passed_load_test() && facts.untested_reason.is_none()
+}
+
 fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    // The database is checked right before the test that loads the plugins.
+    // The database is checked right before the test that loads the plugins. So a result of that
+    // test shows that the doctor got as far as the database.
     let has_load_test_result = facts.load_failures.is_some();
     let was_database_checked = facts.database.is_used && has_load_test_result;
     if was_database_checked

@@ -56,6 +56,7 @@ pub fn is_folder_of(folder: &str, name: &str) -> bool {
 }
 
 /// The name without the module or path around it, in lower case, with words separated by `-`.
+/// Both `kong.plugins.My_Auth.handler` and `plugins/my-auth/schema.lua` become `my-auth`.
 fn normalize(name: &str) -> String {
     let name = name.trim().trim_end_matches('/');
     let name = name.strip_suffix(".lua").unwrap_or(name);

@@ -1,14 +1,15 @@
 //! Tells the doctor where a node's Kong is, and which settings it starts with.
 //!
 //! The settings are kong.conf with the `KONG_…` variables that override it. A container may have
-//! only variables. Under `kctl node-agent run`, the doctor reads the copy of kong.conf that the
-//! agent edits.
+//! only variables. In a container, `kctl node-agent run` may have started Kong, which is then
+//! called *supervised*. The doctor then reads the copy of kong.conf that the agent edits.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::{AdminApi, Credentials};
 use kctl_kong::conf::file::ConfFile;
@@ -78,10 +79,12 @@ impl KongLocation {
         credentials: Credentials,
         limit: Duration,
     ) -> Self {
-        // Ignore the supervised Kong if the user asks about another kong.conf.
-        let supervised = container::find_running_kong()
-            .filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf));
-        let (kong, stderr_copy) = supervised.unzip();
+        let (kong, stderr_copy) = match (container::find_running_kong(), &conf) {
+            // Ignore the supervised Kong if the user asks about another kong.conf.
+            (Some((kong, _)), Some(conf)) if *conf != kong.conf => (None, None),
+            (Some((kong, stderr_copy)), _) => (Some(kong), Some(stderr_copy)),
+            (None, _) => (None, None),
+        };
         let surroundings = Surroundings {
             variables: start_environment::own(),
             may_lack_conf: conf.is_none(),
@@ -116,26 +119,13 @@ impl KongLocation {
         is_running: bool,
         cli: &Cli,
     ) -> Result<Settings, Failure> {
-        let variables = &self.surroundings.variables;
         let is_supervised = self.surroundings.is_supervised();
         let file = self.read_conf_or_empty(grammar)?;
         file.check_readable_by(|| cli.identity.clone())?;
+        let variables = self.variables_of_kong(&file, &cli.identity);
 
         // `is_new` marks the empty file that stands in for a missing one.
         let is_file_missing = file.is_new;
-        // A Kong without a kong.conf is taken for a container if its user is only a guess, that is,
-        // if neither a master process nor a systemd unit is known.
-        let is_container =
-            is_supervised || (is_file_missing && cli.identity.source == Source::Guess);
-
-        // In a container, all processes have the same variables, so this one has Kong's. Elsewhere,
-        // root's variables may not be those of Kong's user.
-        let variables = if is_container {
-            variables.clone()
-        } else {
-            cli.identity.without_root_variables(variables)
-        };
-
         let (source, written) = if is_file_missing || is_supervised {
             (ConfSource::Environment, Vec::new())
         } else {
@@ -154,6 +144,28 @@ impl KongLocation {
             self.merge_variables(&mut settings, &variables);
         }
         Ok(settings)
+    }
+
+    /// The variables of this process that Kong probably has too.
+    fn variables_of_kong(&self, file: &ConfFile, identity: &Identity) -> Variables {
+        let variables = &self.surroundings.variables;
+        if self.is_in_container(file, identity) {
+            // All processes of a container have the same variables.
+            variables.clone()
+        } else {
+            // Root's variables may not be those of Kong's user.
+            identity.without_root_variables(variables)
+        }
+    }
+
+    fn is_in_container(&self, file: &ConfFile, identity: &Identity) -> bool {
+        if self.surroundings.is_supervised() {
+            return true;
+        }
+        // Otherwise assume a container if there is no kong.conf, no master process and no systemd
+        // unit. Without the last two, Kong's user had to be guessed.
+        let is_file_missing = file.is_new;
+        is_file_missing && identity.source == Source::Guess
     }
 
     /// Reads kong.conf. If Kong may be configured by variables alone, a missing file counts as one
@@ -184,8 +196,8 @@ impl KongLocation {
             let key = name.trim_start_matches("KONG_").to_lowercase();
             // The agent edits two lists: `plugins` and `lua_package_path`.
             let is_edited_by_agent = EDITED.contains(&key.as_str());
-            // The agent's copy has these values already, with kctl's additions.
-            if is_supervised && (is_edited_by_agent || conf.own_nginx_keys().contains(&key)) {
+            if is_supervised && is_set_by_agent(&conf, &key) {
+                // The agent's copy has this value already, with kctl's additions.
                 continue;
             }
 
@@ -265,4 +277,9 @@ impl KongLocation {
     pub(super) fn admin_api(&self, env: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(env, &self.credentials, HTTP_TIMEOUT)
     }
+}
+
+/// Whether the agent writes this key in its copy of kong.conf.
+fn is_set_by_agent(conf: &KongConf, key: &str) -> bool {
+    EDITED.contains(&key) || conf.own_nginx_keys().contains(key)
 }

@@ -72,17 +72,29 @@ pub fn choose_start_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec
         for (level, folder) in root.ancestors().take(START_LEVELS).enumerate() {
             // Each step up to a parent makes the folder less likely.
             let rank = root_rank + level;
-            // `/` and most folders right below it are too large to search.
-            let is_small = folder.components().count() > 2 || is_searchable_top_dir(folder);
-            if is_small && folder.is_dir() && starts.iter().all(|(known, _)| known != folder) {
-                starts.push((folder.components().collect(), rank));
+            let is_new = starts.iter().all(|(start, _)| start != folder);
+            if is_searchable(folder) && is_new {
+                let normalized_folder: PathBuf = folder.components().collect();
+                starts.push((normalized_folder, rank));
             }
         }
     }
+    starts.sort_by_key(|(_, rank)| *rank);
 
     // `/opt` and `/srv` come last, whatever their rank.
-    starts.sort_by_key(|(folder, rank)| (is_searchable_top_dir(folder), *rank));
-    starts.into_iter().map(|(folder, _)| folder).collect()
+    let (top_dirs, deeper_dirs): (Vec<PathBuf>, Vec<PathBuf>) = starts
+        .into_iter()
+        .map(|(folder, _)| folder)
+        .partition(|folder| is_searchable_top_dir(folder));
+    [deeper_dirs, top_dirs].concat()
+}
+
+/// Whether the folder exists and is small enough. `/` and most folders right below it are too
+/// large.
+fn is_searchable(folder: &Path) -> bool {
+    // `/usr` has two components: the root and the name.
+    let is_below_top_level = folder.components().count() > 2;
+    (is_below_top_level || is_searchable_top_dir(folder)) && folder.is_dir()
 }
 
 /// The folders that probably have plugins, each with a rank. A lower rank is searched earlier.
@@ -91,6 +103,7 @@ fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(Pat
     const FALLBACK_RANK: usize = 1;
 
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
+    // The root of an entry is its part before the pattern: `/opt/lua/` for `/opt/lua/?.lua`.
     let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
     // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner
     // keeps plugins.
@@ -167,12 +180,13 @@ fn schema_has_name(schema: &Path, name: &str) -> bool {
     }
     let text = guarded::read_to_string(schema).unwrap_or_default();
     let compact_text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
-    // The plugin's own name comes first in its schema.
-    compact_text.split_once("name=").is_some_and(|(_, rest)| {
-        let rest = rest.trim_start_matches(['"', '\'']);
-        rest.strip_prefix(name)
-            .is_some_and(|rest| rest.starts_with(['"', '\'']))
-    })
+    // The plugin's own name comes first in its schema: `return{name="stamp",fields=…`.
+    let Some((_, value)) = compact_text.split_once("name=") else {
+        return false;
+    };
+    let quotes = ['"', '\''];
+    let after_name = value.trim_start_matches(quotes).strip_prefix(name);
+    after_name.is_some_and(|rest| rest.starts_with(quotes))
 }
 
 /// Subfolders that may contain plugins, without the releases that kctl manages.

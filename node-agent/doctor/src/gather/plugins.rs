@@ -1,12 +1,14 @@
 //! Searches the Lua path for the files of each plugin, as Lua would, and notes what is wrong with
 //! them: missing or duplicate files, dangling links, permissions, and code for an older Kong.
 
+mod old_style;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_host::durable::sorted_entries;
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::Place;
 use kctl_host::rights::Rights;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::identity::Identity;
@@ -25,8 +27,6 @@ use crate::spelling::find_similar;
 /// How many files of one plugin are checked.
 const MAX_FILES: usize = 2000;
 const MAX_DEPTH: usize = 16;
-/// The largest Lua file that is searched for signs of an old Kong version.
-const MAX_LUA_BYTES: usize = 1 << 20;
 
 /// Permission bits.
 pub const READ: u32 = 0o4;
@@ -125,17 +125,19 @@ fn is_missing(files: &PluginFiles) -> bool {
     files.folders_named_lua.is_empty() && files.handlers.is_empty()
 }
 
-/// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail
-/// on it.
+/// Whether the plugin has loaded, in the running Kong or in the doctor's temporary *scratch* Kong.
 fn is_known_to_load(facts: &Facts, name: &str) -> bool {
     let has_failed = facts
         .load_failures
         .iter()
         .flatten()
         .any(|failure| failure.plugin.as_deref() == Some(name));
+    if has_failed {
+        return false;
+    }
     let has_scratch_kong_run = facts.load_failures.is_some();
     let was_tested = facts.is_in_conf(name) && has_scratch_kong_run;
-    (facts.is_loaded(name) || was_tested) && !has_failed
+    facts.is_loaded(name) || was_tested
 }
 
 /// Looks for each missing plugin under a similar name, and in folders off the Lua path.
@@ -182,17 +184,20 @@ fn find_shadowed_bundled_plugins(
         let Some(handler) = resolve::resolve(&path, &facts.working_dir, &module) else {
             continue;
         };
-        // The path may contain Kong's own tree on purpose. The handler is
-        // kong/plugins/NAME/handler.lua.
-        let is_kongs_own = handler
-            .ancestors()
-            .nth(3)
-            .is_some_and(|kong| kong.join("init.lua").is_file() && kong.join("cmd").is_dir());
-        if !is_kongs_own {
+        // The path may contain Kong's own tree on purpose.
+        if !is_in_kongs_own_tree(&handler) {
             shadowed.insert(name.clone(), handler);
         }
     }
     shadowed
+}
+
+/// Whether `kong/plugins/NAME/handler.lua` is in the directory `kong` that has Kong's own code.
+fn is_in_kongs_own_tree(handler: &Path) -> bool {
+    let Some(kong_dir) = handler.ancestors().nth(3) else {
+        return false;
+    };
+    kong_dir.join("init.lua").is_file() && kong_dir.join("cmd").is_dir()
 }
 
 /// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the
@@ -235,7 +240,8 @@ struct LuaSearch<'a> {
 }
 
 impl LuaSearch<'_> {
-    /// Each entry of the path with the file that it yields for a module of the plugin.
+    /// Each entry of the path with the file that it yields for the module `part` of the plugin,
+    /// such as its `handler`.
     fn candidates(
         &self,
         name: &str,
@@ -248,43 +254,25 @@ impl LuaSearch<'_> {
 
     /// Finds all files for a module of the plugin, in Lua's order. Links to one file count once.
     fn find_copies(&self, name: &str, part: &str) -> Vec<PathBuf> {
-        let mut seen = BTreeSet::new();
+        let mut real_paths = BTreeSet::new();
         self.candidates(name, part)
             .map(|(_, path)| path)
-            .filter(|path| path.is_file() && seen.insert(real_path(path)))
+            .filter(|path| path.is_file() && real_paths.insert(real_path(path)))
             .collect()
     }
 
     /// Collects all facts about the files of one plugin.
     fn examine(&self, name: &str) -> PluginFiles {
+        let (worker_uid, _groups) = self.reader;
         let mut files = PluginFiles {
             handlers: self.find_copies(name, "handler"),
             schemas: self.find_copies(name, "schema"),
-            worker_uid: self.reader.0,
+            relative_path_entry: self.find_relative_entry(name),
+            worker_uid: *worker_uid,
             ..PluginFiles::default()
         };
-        let loaded_handler = self
-            .candidates(name, "handler")
-            .find(|(_, path)| path.is_file());
-        files.relative_path_entry = loaded_handler
-            .filter(|(entry, _)| !entry.starts_with('/'))
-            .map(|(entry, _)| entry.to_owned());
-
         for part in ["handler", "schema"] {
-            let links = self
-                .candidates(name, part)
-                .filter_map(|(_, path)| find_dangling_link(&path));
-            files.dangling_links.extend(links);
-            // Lua mistakes a folder such as `handler.lua/` for the file, and stops searching. So
-            // such a folder matters if it comes before the real file.
-            let earlier_candidates = self
-                .candidates(name, part)
-                .take_while(|(_, path)| !path.is_file());
-            files.folders_named_lua.extend(
-                earlier_candidates
-                    .map(|(_, path)| path)
-                    .filter(|path| is_folder_named_lua(path)),
-            );
+            self.record_obstacles(name, part, &mut files);
         }
         files.dangling_links.sort();
         files.dangling_links.dedup();
@@ -298,6 +286,32 @@ impl LuaSearch<'_> {
             self.examine_directory(&directory, name, &mut files);
         }
         files
+    }
+
+    /// The entry of the path by which Lua finds the plugin's handler, if that entry is relative.
+    fn find_relative_entry(&self, name: &str) -> Option<String> {
+        let (entry, _) = self
+            .candidates(name, "handler")
+            .find(|(_, path)| path.is_file())?;
+        let is_relative = !entry.starts_with('/');
+        is_relative.then(|| entry.to_owned())
+    }
+
+    /// Records the dangling links and the folders that are in the places of a module of the plugin.
+    fn record_obstacles(&self, name: &str, part: &str, files: &mut PluginFiles) {
+        let links = self
+            .candidates(name, part)
+            .filter_map(|(_, path)| find_dangling_link(&path));
+        files.dangling_links.extend(links);
+
+        // Lua mistakes a folder such as `handler.lua/` for the file, and stops searching. So such a
+        // folder matters if it comes before the real file.
+        let folders = self
+            .candidates(name, part)
+            .map(|(_, path)| path)
+            .take_while(|path| !path.is_file())
+            .filter(|path| is_folder_named_lua(path));
+        files.folders_named_lua.extend(folders);
     }
 
     /// Checks all files in `directory`, which has the copy of the plugin that Lua uses.
@@ -321,7 +335,7 @@ impl LuaSearch<'_> {
         if self.is_modern_kong {
             files.old_style_sign = tree
                 .iter()
-                .find_map(|file| find_old_style_sign(file, directory));
+                .find_map(|file| old_style::find_old_style_sign(file, directory));
         }
     }
 }
@@ -341,15 +355,15 @@ fn find_dangling_link(path: &Path) -> Option<PathBuf> {
 }
 
 /// Files and directories below `directory`, links followed.
-fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
+fn walk(directory: &Path, depth: usize, paths: &mut Vec<PathBuf>) {
     for path in sorted_entries(directory) {
-        if found.len() >= MAX_FILES {
+        if paths.len() >= MAX_FILES {
             return;
         }
         if path.is_dir() && depth > 0 {
-            walk(&path, depth - 1, found);
+            walk(&path, depth - 1, paths);
         }
-        found.push(path);
+        paths.push(path);
     }
 }
 
@@ -373,8 +387,10 @@ fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
     })
 }
 
-/// Resolves the links in `path`. `None` if one belongs to a user who may not change its target: a
-/// repair makes the result world-readable, so that user must not be able to choose it.
+/// Resolves the links in `path`. `None` if the owner of one of them may not change its target.
+///
+/// `kctl doctor --fix` makes the reported files readable for all. Without this check, a user could
+/// plant a link to a private file, and so get root to publish it.
 fn resolve_safely(path: &Path) -> Option<PathBuf> {
     match Place::resolve(path) {
         Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
@@ -394,64 +410,19 @@ fn check_digest(directory: &Path, name: &str) -> Option<String> {
     let real = fs::canonicalize(directory).ok()?;
     let release = real.ancestors().nth(3)?;
     let hex = release.file_name()?.to_str()?;
-    let is_in_store = release.parent()?.file_name()? == name
-        && release.parent()?.parent()?.file_name()? == "store";
+    let releases_dir = release.parent()?;
+    let is_in_store =
+        releases_dir.file_name()? == name && releases_dir.parent()?.file_name()? == "store";
     if !is_in_store {
         return None;
     }
     let digest: Digest = format!("sha256:{hex}").parse().ok()?;
     let plugin = PluginName::parse(name).ok()?;
     match hash_release(&real, &plugin, release, &read_extras(release)) {
-        Ok((found, ..)) if found == digest => None,
-        Ok((found, ..)) => Some(format!("{} holds {found}", real.display())),
+        Ok((actual, ..)) if actual == digest => None,
+        Ok((actual, ..)) => Some(format!("{} holds {actual}", real.display())),
         Err(error) => Some(format!("{}: {error}", real.display())),
     }
-}
-
-/// A sign that a Lua file was written for Kong before 3.0.
-fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
-    if file.extension().is_none_or(|e| e != "lua")
-        || fs::metadata(file).is_ok_and(|metadata| metadata.len() > MAX_LUA_BYTES as u64)
-    {
-        return None;
-    }
-    let text = guarded::read_to_string(file).ok()?;
-    let shown = file.strip_prefix(directory).unwrap_or(file).display();
-
-    // Drop comments, spaces and quotes, so that every spelling of the `require` matches.
-    let code = text
-        .lines()
-        .map(|line| line.split("--").next().unwrap_or_default());
-    for line in code.clone() {
-        let line = line.replace([' ', '\t', '(', ')', '"', '\''], "");
-        if line.contains("requirekong.plugins.base_plugin") {
-            return Some(format!(
-                "{shown} requires kong.plugins.base_plugin, which Kong 3 no longer has"
-            ));
-        }
-    }
-
-    let is_schema =
-        file.file_name().is_some_and(|n| n == "schema.lua") && file.parent() == Some(directory);
-    let compact_code: String = code
-        .flat_map(|line| line.chars().filter(|c| !c.is_whitespace()))
-        .collect();
-    (is_schema && is_old_schema(&compact_code))
-        .then(|| format!("{shown} defines its fields as a map instead of a list of records"))
-}
-
-/// Whether a schema has the old form. `compact_code` is its text without comments and whitespace.
-fn is_old_schema(compact_code: &str) -> bool {
-    let has_old_keys =
-        compact_code.contains("no_consumer=") || compact_code.contains("self_check=");
-    // `fields = { key = {` where the new form has `fields = { { key = {`.
-    let has_field_map = compact_code
-        .split_once("fields={")
-        .is_some_and(|(before, rest)| {
-            !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
-        });
-    // Only schemas of the new form use Kong's module `typedefs`.
-    (has_old_keys || has_field_map) && !compact_code.contains("typedefs")
 }
 
 #[cfg(test)]
@@ -484,40 +455,5 @@ mod tests {
 
         fs::write(slot.join("acme.lua"), "return 1").unwrap();
         assert!(check_digest(&plugin_dir, "x").is_some());
-    }
-
-    #[test]
-    fn plugins_for_kong_before_3_0_are_recognized() {
-        let dir = tempfile::tempdir().unwrap();
-        let is_old_style = |file: &str, text: &str| {
-            let path = dir.path().join(file);
-            fs::write(&path, text).unwrap();
-            find_old_style_sign(&path, dir.path()).is_some()
-        };
-        assert!(is_old_style(
-            "handler.lua",
-            "local Base = require(\"kong.plugins.base_plugin\")\n"
-        ));
-        assert!(is_old_style(
-            "handler.lua",
-            "local Base = require 'kong.plugins.base_plugin'\n"
-        ));
-        assert!(!is_old_style(
-            "handler.lua",
-            "-- require 'kong.plugins.base_plugin'\nreturn {}\n"
-        ));
-        assert!(is_old_style(
-            "schema.lua",
-            "return {\n  no_consumer = true,\n  fields = { key = { type = \"string\" } } }\n"
-        ));
-        assert!(is_old_style(
-            "schema.lua",
-            "return { fields = { key = { type = \"string\" } } }\n"
-        ));
-        assert!(!is_old_style(
-            "schema.lua",
-            "return { name = \"x\", fields = { { config = { type = \"record\", fields = {} } \
-             } } }\n"
-        ));
     }
 }

@@ -11,22 +11,19 @@
 //! `kong prepare` writes all settings to `.kong_env` in it: the *prepared* configuration. A
 //! *dialect* describes what one version of Kong supports.
 
-use std::collections::BTreeSet;
+mod database;
+mod plugin_list;
+
 use std::path::Path;
 
-use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport, ReloadMethod};
-use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
-use kctl_conf_editor::node_conf::NodeConf;
+use kctl_conf_editor::dialect::{PreflightSupport, ReloadMethod};
 use kctl_host::guarded;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::{Cli, CommandOutput};
-use kctl_kong::installation::distribution::Distribution;
-use kctl_kong::installation::migrations::DueMigrations;
 use kctl_kong::installation::resolve;
-use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX, quote};
-use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX};
 use kctl_kong::phrases;
 use kctl_kong::scratch::Scratch;
 use kctl_kong::scratch::launcher::Launcher;
@@ -35,65 +32,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::KongLocation;
-use crate::causes::DATABASE;
-use crate::facts::{Facts, LoadFailure, RenderedKeys};
+use crate::facts::{Facts, RenderedKeys};
 use crate::origin::keys_from_environment;
-
-/// Stop the trials after this many failed plugins, each of which is left out of the next trial.
-const MAX_LOAD_FAILURES: usize = 5;
-/// Variables that override the list in the file.
-const LIST_VARIABLES: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
-/// Exit codes of `kong migrations list`.
-const EXIT_NEEDS_BOOTSTRAP: i32 = 3;
-const EXIT_PENDING_MIGRATIONS: i32 = 4;
-const EXIT_NEW_MIGRATIONS: i32 = 5;
-/// The most lines of its output that a finding quotes.
-const MAX_QUOTED_LINES: usize = 6;
-
-/// The version that Kong reports, and its dialect.
-///
-/// # Errors
-/// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
-/// `KONG_VERSION_UNSUPPORTED`.
-pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), Failure> {
-    let cli = Cli::new(
-        &location.bin,
-        location.identity(&location.prefix(Dialect::default().grammar)),
-    );
-    let output = cli
-        .run(&["version"], &Environment::new(), location.limit)
-        .await?;
-    if !output.succeeded() {
-        return Err(Failure::new(
-            Code::KONG_NOT_RUNNABLE,
-            format!("`kong version` failed: {}", output.failure_reason()),
-        ));
-    }
-
-    // Prefer the installation's own list of bundled plugins to the one that kctl knows.
-    let mut dialect = Dialect::of(&output.stdout)?;
-    if let Some(distribution) = Distribution::ask(
-        &cli,
-        &location.prefix(dialect.grammar),
-        &dialect,
-        location.limit,
-    )
-    .await
-    {
-        dialect.bundled = distribution.bundled;
-    }
-
-    Ok((extract_version(&output.stdout).to_owned(), dialect))
-}
-
-/// The output of `kong version` without a label such as `Kong version:`.
-fn extract_version(output: &str) -> &str {
-    let text = output.trim();
-    let text = text
-        .strip_prefix("Kong")
-        .map_or(text, |rest| rest.trim_start_matches([':', ' ']));
-    text.strip_prefix("version:").unwrap_or(text).trim()
-}
+pub use plugin_list::remove_plugin;
 
 /// What the tests need to know about the node.
 pub struct Trials<'a> {
@@ -130,6 +71,7 @@ impl Trials<'_> {
             self.gather_database_facts(facts, &environment).await;
         }
 
+        // Not every version of Kong can run as a scratch Kong.
         if facts.dialect.preflight_support == PreflightSupport::None {
             return;
         }
@@ -153,7 +95,8 @@ impl Trials<'_> {
         if failure.code == Code::KONG_HANGS {
             facts.untested_reason = Some(failure.clone());
         }
-        // Kong's real user may have the rights that the guessed one lacks.
+        // If Kong's user is unknown, the command ran as a guessed user. The real one may have the
+        // rights that were missing, so the failure is dropped.
         if let Some(doubt) = self.cli.identity.guess_note()
             && kong_messages::may_lack_rights(&failure.message)
         {
@@ -253,12 +196,13 @@ impl Trials<'_> {
         let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else {
             return;
         };
-        let refused = self
-            .prepare(facts, &text)
-            .await
-            .err()
-            .filter(|failure| failure.code == Code::CONF_REFUSED)
-            .map(|failure| failure.message.replacen(QUOTE_PREFIX, "", 1));
+        let refused = match self.prepare(facts, &text).await {
+            // Keep only Kong's own words.
+            Err(failure) if failure.code == Code::CONF_REFUSED => {
+                Some(failure.message.replacen(QUOTE_PREFIX, "", 1))
+            }
+            _ => None,
+        };
         tracing::debug!(
             owner = env.owner.0,
             ?refused,
@@ -283,61 +227,6 @@ impl Trials<'_> {
         )
     }
 
-    /// Starts scratch Kongs until the list loads, and records the plugins that fail.
-    async fn load_plugins(&self, facts: &mut Facts, environment: &Environment) {
-        let Some(conf) = facts.conf() else {
-            return;
-        };
-        let has_list_variable = LIST_VARIABLES
-            .iter()
-            .any(|name| environment.contains_key(*name));
-        // Nothing is tested if the list is empty, or cannot be read from the file.
-        if conf.plugin_list_error.is_some() || (conf.names.is_empty() && !has_list_variable) {
-            facts.load_failures = Some(Vec::new());
-            return;
-        }
-
-        let mut failures = Vec::new();
-        let mut environment = environment.clone();
-        let mut text = self.file.text.clone();
-        while failures.len() < MAX_LOAD_FAILURES {
-            let outcome =
-                boot_scratch_kong(self.location, self.cli, facts, &environment, &text).await;
-            let failure = match outcome {
-                Ok(checked) => {
-                    facts.untested_reason = checked.into_warning();
-                    break;
-                }
-                Err(failure) if preflight::is_inconclusive(&failure.code) => {
-                    facts.untested_reason = Some(failure);
-                    // An empty list of failures would claim that the plugins load.
-                    if failures.is_empty() {
-                        return;
-                    }
-                    break;
-                }
-                Err(failure) => failure,
-            };
-
-            // Leave this plugin out and try the others, which may fail too.
-            let plugin = find_plugin_name(&failure.message);
-            let shorter_list = plugin
-                .as_deref()
-                .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
-            // The message names no plugin that can be left out, so it counts for the whole list.
-            let Some(shorter_list) = shorter_list else {
-                failures.push(LoadFailure {
-                    plugin: None,
-                    failure,
-                });
-                break;
-            };
-            failures.push(LoadFailure { plugin, failure });
-            (environment, text) = shorter_list;
-        }
-        facts.load_failures = Some(failures);
-    }
-
     /// Runs a Kong command on the node's own file, in a scratch prefix.
     async fn run_with_conf(
         &self,
@@ -354,69 +243,6 @@ impl Trials<'_> {
                 self.location.limit,
             )
             .await
-    }
-
-    /// Checks that the database answers and has all migrations. Asks the running Kong first.
-    async fn gather_database_facts(&self, facts: &mut Facts, environment: &Environment) {
-        if facts.is_running()
-            && let Some(api) = self.env.and_then(|env| self.location.admin_api(env))
-            && let Err(outage) = api.check_database().await
-            && outage.code == Code::DATABASE_UNREACHABLE
-        {
-            facts.database.trouble = Some(outage);
-            return;
-        }
-
-        if !facts.dialect.can_list_migrations() {
-            return;
-        }
-
-        facts.database.trouble = match self
-            .run_with_conf(facts, &["migrations", "list"], environment)
-            .await
-        {
-            Ok(output) => parse_migration_trouble(&output),
-            Err(failure) if failure.code == Code::KONG_HANGS => {
-                Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
-            }
-            Err(failure) => {
-                tracing::debug!(%failure, "could not list the migrations");
-                None
-            }
-        };
-
-        let is_database_unusable = facts
-            .database
-            .trouble
-            .as_ref()
-            .is_some_and(|failure| DATABASE.contains(&failure.code));
-        let has_admin_api_answered = facts.root().is_some();
-        if !has_admin_api_answered && !is_database_unusable {
-            facts.database.in_use = self.export_used_plugins(facts, environment).await;
-        }
-    }
-
-    /// Reads the plugins in use from the database, for a Kong whose Admin API does not answer.
-    async fn export_used_plugins(
-        &self,
-        facts: &Facts,
-        environment: &Environment,
-    ) -> Option<BTreeSet<String>> {
-        let scratch = self.scratch(facts).ok()?;
-        let file = scratch.output("export.yml");
-        let mut environment = environment.clone();
-        // Use a list that always loads; the one in the file may not.
-        environment.insert("KONG_PLUGINS".into(), "bundled".into());
-        let args = ["config", "db_export", &*file.to_string_lossy()];
-        let output = self.run_with_conf(facts, &args, &environment).await.ok()?;
-        if !output.succeeded() {
-            tracing::debug!(
-                words = output.error_message(),
-                "could not export the configuration"
-            );
-            return None;
-        }
-        Some(plugin_names(&guarded::read_to_string(&file).ok()?))
     }
 
     /// Lets Kong parse its declarative file, if it has one and all its plugins load.
@@ -478,164 +304,7 @@ pub async fn boot_scratch_kong(
     trial.test_conf(text).await
 }
 
-/// Environment and file with `name` removed from the list; `None` if the list does not contain it.
-fn without_plugin(
-    environment: &Environment,
-    text: &[u8],
-    name: &str,
-    grammar: Grammar,
-) -> Option<(Environment, Vec<u8>)> {
-    let mut environment = environment.clone();
-    // A list in the environment overrides the file in every Kong version.
-    for variable in LIST_VARIABLES {
-        if let Some(list) = environment.get_mut(variable) {
-            *list = format_list_without(list.split(',').map(str::trim).collect(), name)?;
-            return Some((environment, text.to_vec()));
-        }
-    }
-
-    let conf = NodeConf::parse(text, grammar).ok()?;
-    let names = conf.plugins().ok()?;
-    let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
-    // The editor needs a Lua directory of kctl. A fixed one will do, because this edit changes only
-    // the list.
-    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
-    if let Ok(edited) = remove_plugin(&conf, name, &managed_path) {
-        return Some((environment, edited));
-    }
-
-    // The file cannot be edited automatically, or this was its only plugin. So override its list
-    // with the variable, unless this Kong is old enough to have other lists too.
-    let has_single_list = matches!(grammar, Grammar::Conf(style) if style.lists == Lists::Plugins);
-    if !has_single_list {
-        return None;
-    }
-    environment.insert("KONG_PLUGINS".into(), shorter_list);
-    Some((environment, text.to_vec()))
-}
-
-/// The text of `conf` without `name` in its list.
-pub fn remove_plugin(
-    conf: &NodeConf,
-    name: &str,
-    managed_path: &ManagedLuaPath,
-) -> Result<Vec<u8>, Failure> {
-    let link_dir = conf.link_dir(managed_path);
-    conf.edit(
-        &ConfChange {
-            remove: [name.to_owned()].into(),
-            link_dir,
-            ..ConfChange::default()
-        },
-        managed_path,
-    )
-}
-
-/// What `kong migrations list` found wrong with the database.
-fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
-    let words = output.error_message();
-    let outstanding = outstanding_migrations(&output.stdout);
-    let (code, text) = match output.code {
-        Some(0) => return None,
-        Some(EXIT_NEEDS_BOOTSTRAP) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
-        Some(EXIT_PENDING_MIGRATIONS) if !DueMigrations::parse(&output.stdout).has_new() => {
-            (Code::MIGRATIONS_UNFINISHED, outstanding)
-        }
-        Some(EXIT_PENDING_MIGRATIONS | EXIT_NEW_MIGRATIONS) => {
-            (Code::MIGRATIONS_PENDING, outstanding)
-        }
-        _ if kong_messages::is_about_database(&words) => {
-            return Some(Failure::new(Code::DATABASE_UNREACHABLE, quote(&words)));
-        }
-        // A list that does not load fails here too; the trial reports it.
-        _ => {
-            tracing::debug!(words, "could not list the migrations");
-            return None;
-        }
-    };
-
-    let lines = text
-        .lines()
-        .filter(|line| !line.trim().is_empty() && !line.starts_with(phrases::CREATING_PREFIX));
-    Some(Failure::new(
-        code,
-        quote(&lines.take(MAX_QUOTED_LINES).collect::<Vec<_>>().join(" ")),
-    ))
-}
-
-/// The part of `kong migrations list` about migrations that are left to run.
-fn outstanding_migrations(text: &str) -> &str {
-    let at = [
-        phrases::NEW_MIGRATIONS_HEADING,
-        phrases::PENDING_MIGRATIONS_HEADING,
-    ]
-    .iter()
-    .filter_map(|mark| text.find(mark))
-    .min();
-    at.map_or(text, |at| &text[at..])
-}
-
-/// Formats the other names as a value of `plugins`; `None` if `removed` is not among `names`.
-fn format_list_without(mut names: Vec<&str>, removed: &str) -> Option<String> {
-    if !names.contains(&removed) {
-        return None;
-    }
-    names.retain(|name| *name != removed);
-    if names.is_empty() {
-        // Kong's word for an empty list.
-        names.push("off");
-    }
-    Some(names.join(","))
-}
-
 /// The path from which the names of the doctor's scratch directories are derived.
 fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
-}
-
-/// Names of the entities in an exported configuration: the top-level `plugins` list has one object
-/// each.
-fn plugin_names(text: &str) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    let mut is_in_plugins = false;
-    for line in text.lines() {
-        if !line.starts_with([' ', '-', '#']) && !line.is_empty() {
-            is_in_plugins = line.trim_end() == "plugins:";
-        }
-        let item = line.strip_prefix("- ").or_else(|| line.strip_prefix("  "));
-        if is_in_plugins && let Some(name) = item.and_then(|item| item.strip_prefix("name:")) {
-            names.insert(name.trim().trim_matches(['"', '\'']).to_owned());
-        }
-    }
-    names
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_outstanding_migrations_are_shown() {
-        let text = "Executed migrations:\n  core: 000_base\n\n\
-             New migrations available:\n  foo: 000_base\n";
-        assert_eq!(
-            outstanding_migrations(text),
-            "New migrations available:\n  foo: 000_base\n"
-        );
-        assert_eq!(outstanding_migrations("other words"), "other words");
-    }
-
-    #[test]
-    fn plugin_names_are_read_from_an_export() {
-        let text = "_format_version: '3.0'\n\
-             services:\n\
-             - name: web\n  host: x\n\
-             plugins:\n\
-             - config:\n    name: inner\n  name: golden\n  enabled: false\n\
-             - name: \"acl\"\n  tags: ~\n\
-             routes:\n\
-             - name: r\n";
-        let names: Vec<String> = plugin_names(text).into_iter().collect();
-        assert_eq!(names, ["acl", "golden"]);
-    }
 }

@@ -1,9 +1,16 @@
 //! Chooses the *cure*: the settings that give the agent a complete access log.
 //!
-//! Other programs may parse the owner's log, so the usual cure is a second one. Kong writes the
-//! value of an `nginx_*` setting into nginx's configuration verbatim. So a key that is taken gets a
-//! second directive after a `;`. Kong's templates have `nginx_http_*` before the proxy's server, so
-//! the format is defined before its use.
+//! Other programs may parse the owner's log, so the usual cure is a second one.
+//!
+//! Kong writes the value of an `nginx_*` setting into nginx's configuration verbatim. So if a key
+//! has a value already, the cure appends a second directive to it:
+//!
+//! ```text
+//! nginx_proxy_access_log = logs/mine.log; access_log logs/kctl_access.log kctl
+//! ```
+//!
+//! Kong's templates have `nginx_http_*` before the proxy's server, so the format `kctl` is defined
+//! before its use.
 
 use std::collections::BTreeMap;
 
@@ -116,16 +123,22 @@ impl<'a> Cure<'a> {
         };
         self.effects.push(effect);
         let log = format!("{path} {}", self.define_format(FORMAT));
+        self.set_second_log(log);
+    }
 
+    /// Writes `log`, a path and a format, into a setting in which it takes effect.
+    fn set_second_log(&mut self, log: String) {
         if !self.value(LOCATION_LOG_KEY).is_empty() {
             self.add_directive(LOCATION_LOG_KEY, "access_log", log);
         } else if self.value(SECOND_LOG_KEY) == "off" {
-            // `off` in either key turns off both logs. Replacing it would turn the main log on.
+            // This `off` also turns off the main log. Once it is replaced, the main log would be
+            // written again, so send that to /dev/null.
             self.settings.insert(SECOND_LOG_KEY, log);
             self.settings.insert(MAIN_LOG_KEY, "/dev/null".into());
             self.effects
                 .push("/dev/null keeps Kong's own access log off".into());
         } else if self.value(MAIN_LOG_KEY) == "off" {
+            // This `off` would also turn off a second log, so the new log takes its place.
             self.settings.insert(MAIN_LOG_KEY, log);
         } else {
             self.add_directive(SECOND_LOG_KEY, "access_log", log);

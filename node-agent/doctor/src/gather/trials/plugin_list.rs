@@ -1,0 +1,155 @@
+//! Finds the plugins that do not load, by starting *scratch Kongs*: second Kongs in a temporary
+//! prefix.
+//!
+//! Kong's error names one plugin. So each trial leaves out the plugin that failed in the one
+//! before. The input of a trial is the `text` of kong.conf and the `environment` that overrides it.
+
+use std::path::Path;
+
+use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_kong::environment::Environment;
+use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::scratch::preflight;
+use kctl_shared::spec::Failure;
+
+use super::{Trials, boot_scratch_kong};
+use crate::facts::{Conf, Facts, LoadFailure};
+
+/// Stop the trials after this many failed plugins, each of which is left out of the next trial.
+const MAX_LOAD_FAILURES: usize = 5;
+/// Variables that override the list in the file.
+const LIST_VARIABLES: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
+
+impl Trials<'_> {
+    /// Starts scratch Kongs until the list loads, and records the plugins that fail.
+    pub(super) async fn load_plugins(&self, facts: &mut Facts, environment: &Environment) {
+        let Some(conf) = facts.conf() else {
+            return;
+        };
+        if !has_plugins_to_test(conf, environment) {
+            facts.load_failures = Some(Vec::new());
+            return;
+        }
+
+        let mut failures = Vec::new();
+        let mut environment = environment.clone();
+        let mut text = self.file.text.clone();
+        while failures.len() < MAX_LOAD_FAILURES {
+            let outcome =
+                boot_scratch_kong(self.location, self.cli, facts, &environment, &text).await;
+            let failure = match outcome {
+                Ok(checked) => {
+                    // The remaining plugins load. A warning means that some checks were skipped.
+                    facts.untested_reason = checked.into_warning();
+                    break;
+                }
+                Err(failure) if preflight::is_inconclusive(&failure.code) => {
+                    facts.untested_reason = Some(failure);
+                    // An empty list of failures would claim that the plugins load.
+                    if !failures.is_empty() {
+                        facts.load_failures = Some(failures);
+                    }
+                    return;
+                }
+                Err(failure) => failure,
+            };
+
+            // Leave this plugin out and try the others, which may fail too.
+            let plugin = find_plugin_name(&failure.message);
+            let next_trial = plugin
+                .as_deref()
+                .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
+            // The message names no plugin that can be left out, so it counts for the whole list.
+            let Some(next_trial) = next_trial else {
+                failures.push(LoadFailure {
+                    plugin: None,
+                    failure,
+                });
+                break;
+            };
+            failures.push(LoadFailure { plugin, failure });
+            (environment, text) = next_trial;
+        }
+        facts.load_failures = Some(failures);
+    }
+}
+
+/// False if the list of plugins is empty, or cannot be read from the file.
+fn has_plugins_to_test(conf: &Conf, environment: &Environment) -> bool {
+    if conf.plugin_list_error.is_some() {
+        return false;
+    }
+    let has_list_variable = LIST_VARIABLES
+        .iter()
+        .any(|name| environment.contains_key(*name));
+    has_list_variable || !conf.names.is_empty()
+}
+
+/// Environment and file with `name` removed from the list; `None` if the list does not contain it.
+fn without_plugin(
+    environment: &Environment,
+    text: &[u8],
+    name: &str,
+    grammar: Grammar,
+) -> Option<(Environment, Vec<u8>)> {
+    let mut environment = environment.clone();
+    // A list in the environment overrides the file in every Kong version.
+    for variable in LIST_VARIABLES {
+        if let Some(list) = environment.get_mut(variable) {
+            *list = format_list_without(list.split(',').map(str::trim).collect(), name)?;
+            return Some((environment, text.to_vec()));
+        }
+    }
+
+    let conf = NodeConf::parse(text, grammar).ok()?;
+    let names = conf.plugins().ok()?;
+    let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
+    // The editor needs a Lua directory of kctl. A fixed one will do, because this edit changes only
+    // the list.
+    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
+    if let Ok(edited) = remove_plugin(&conf, name, &managed_path) {
+        return Some((environment, edited));
+    }
+
+    // The file cannot be edited automatically, or this was its only plugin. So override its list
+    // with the variable, unless this Kong is old enough to have other lists too.
+    let has_single_list = matches!(grammar, Grammar::Conf(style) if style.lists == Lists::Plugins);
+    if !has_single_list {
+        return None;
+    }
+    environment.insert("KONG_PLUGINS".into(), shorter_list);
+    Some((environment, text.to_vec()))
+}
+
+/// Formats the other names as a value of `plugins`; `None` if `removed` is not among `names`.
+fn format_list_without(mut names: Vec<&str>, removed: &str) -> Option<String> {
+    if !names.contains(&removed) {
+        return None;
+    }
+    names.retain(|name| *name != removed);
+    if names.is_empty() {
+        // Kong's word for an empty list.
+        names.push("off");
+    }
+    Some(names.join(","))
+}
+
+/// The text of `conf` without `name` in its list.
+pub fn remove_plugin(
+    conf: &NodeConf,
+    name: &str,
+    managed_path: &ManagedLuaPath,
+) -> Result<Vec<u8>, Failure> {
+    // Keep kctl's own entry in the Lua path.
+    let link_dir = conf.link_dir(managed_path);
+    conf.edit(
+        &ConfChange {
+            remove: [name.to_owned()].into(),
+            link_dir,
+            ..ConfChange::default()
+        },
+        managed_path,
+    )
+}

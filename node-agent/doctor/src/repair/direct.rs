@@ -1,0 +1,77 @@
+//! The repairs of `kctl doctor --fix` that act directly on files and processes.
+//!
+//! Files are changed through a [`Place`], so that a link of another user cannot redirect the
+//! change.
+
+use std::path::Path;
+
+use kctl_host::guarded::{self, Place};
+use kctl_host::rights::Rights;
+use kctl_kong::conf::rendered;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use rustix::process::{Pid, Signal};
+
+use crate::Repair;
+
+/// Carries out the part of a repair that needs neither kong.conf nor Kong.
+pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
+    let failed = |path: &Path| {
+        let path = path.display().to_string();
+        move |error: std::io::Error| Failure::new(Code::REPAIR_FAILED, format!("{path}: {error}"))
+    };
+    match repair {
+        Repair::Readable(paths) => paths.iter().try_for_each(|path| {
+            Place::to_change(path)
+                .and_then(|place| place.make_readable())
+                .map_err(failed(path))
+        }),
+        Repair::Owner { path, user } => {
+            // The group comes from the user's account, if there is one.
+            let fallback_group = *user;
+            change_prefix_owner(path, &Rights::of_owner((*user, fallback_group)))
+                .map_err(failed(path))
+        }
+        Repair::RemoveFile(path) => match guarded::remove_file(path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
+            _ => Ok(()),
+        },
+        Repair::Continue(pid) => signal(*pid, Signal::CONT),
+        Repair::End(pids) => pids.iter().try_for_each(|pid| signal(*pid, Signal::TERM)),
+        // `Repairer` carries these out.
+        Repair::List { .. } | Repair::Lines(_) | Repair::Load | Repair::Migrate => Ok(()),
+    }
+}
+
+/// Makes Kong's user the owner of the prefix and of the files that Kong has rendered there. Other
+/// files keep their owner, because they may be root's private keys.
+fn change_prefix_owner(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
+    let directory = Place::inside(prefix)?;
+    directory.check_writable()?;
+    directory.give_to(owner)?;
+    for entry in directory.entries()? {
+        let name = entry.name().to_string_lossy();
+        let is_kongs = rendered::is_rendered_by_kong(&name)
+            || [".kong_", "kong.", ".ca_combined"]
+                .iter()
+                .any(|start| name.starts_with(start));
+        if is_kongs && entry.metadata()?.is_file() {
+            entry.give_to(owner)?;
+        }
+    }
+    Ok(())
+}
+
+fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
+    let Some(pid) = Pid::from_raw(pid) else {
+        return Ok(());
+    };
+    match rustix::process::kill_process(pid, signal) {
+        // The process has exited already.
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Err(error) => Err(Failure::new(
+            Code::REPAIR_FAILED,
+            format!("cannot signal process {pid:?}: {error}"),
+        )),
+    }
+}

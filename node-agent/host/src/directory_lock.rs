@@ -101,8 +101,8 @@ impl LockFile {
             .map_err(TryLockError::Error)?
             .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
-        let has_legacy_lock = try_lock(&directory);
-        if !has_legacy_lock && is_locked_by_writer(&directory) {
+        let is_older_lock_taken_elsewhere = !try_lock(&directory);
+        if is_older_lock_taken_elsewhere && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
         // The agent must also start on a full disk. It then has at most the older lock.
@@ -150,11 +150,10 @@ fn try_lock(file: &File) -> bool {
 
 /// Whether the open `file` is still the one at `place`.
 fn is_at(file: &File, place: &Place) -> bool {
-    file.metadata().is_ok_and(|file| {
-        place
-            .metadata()
-            .is_ok_and(|current| is_same_file(&file, &current))
-    })
+    match (file.metadata(), place.metadata()) {
+        (Ok(opened), Ok(current)) => is_same_file(&opened, &current),
+        _ => false,
+    }
 }
 
 fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {

@@ -20,7 +20,8 @@ use kctl_shared::spec::{Failure, MIN_FREE_BYTES};
 
 use crate::guarded;
 
-/// All durable steps with the points that each of them passes, in order.
+/// All durable steps with the points that each of them passes, in order. The names are only labels
+/// by which a test chooses where to inject a fault.
 ///
 /// A name begins with what the step changes: the agent's state file (`ledger`), plugin files
 /// (`store`), a directory of links to them (`gen`), kong.conf (`conf`), or Kong and the agent's
@@ -117,8 +118,8 @@ pub fn make_directories(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         // Another thread or process may have created it since the check above.
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        other => {
-            other?;
+        Err(error) => Err(error),
+        Ok(()) => {
             faults::record_creation(path);
             fs::set_permissions(path, fs::Permissions::from_mode(0o755))
         }
@@ -239,6 +240,7 @@ pub fn link(step: &'static str, target: &Path, path: &Path) -> io::Result<()> {
     fault_point(step, "before")?;
     symlink(target, path)?;
     faults::record_creation(path);
+    // Pass the same points as the write of a file, so that tests can treat both alike.
     fault_point(step, "written")?;
     fault_point(step, "synced")
 }

@@ -50,7 +50,8 @@ impl Rights {
     }
 
     /// The rights of the user who started a process. `None` if it has ended, or if it runs a
-    /// set-user-ID or set-group-ID program: any user can start `sudo` under any title.
+    /// set-user-ID or set-group-ID program. Such a process proves nothing about its user: anyone
+    /// can start `sudo`, which runs as root, with the process title of Kong's master.
     pub fn of_process(pid: i32) -> Option<Self> {
         let status = Process::new(pid).ok()?.status().ok()?;
         let program = fs::metadata(format!("/proc/{pid}/exe"));
@@ -169,6 +170,7 @@ impl Rights {
             thread::set_thread_groups(&groups)?;
             thread::set_thread_gid(Gid::from_raw(group))?;
             thread::set_thread_uid(Uid::from_raw(user))?;
+            // Only ambient capabilities survive the `exec`.
             for (_, capability) in restrict_capabilities(capabilities)?.iter_names() {
                 thread::configure_capability_in_ambient_set(capability, true)?;
             }

@@ -38,8 +38,8 @@ pub struct Seal {
     ruleset: OwnedFd,
     /// Gets a byte for each refused socket, so that Kong's worker can count them too.
     refusals: File,
-    /// The two ends of a pipe without data.
-    /// Dropping the seal closes it, which ends the threads of [`Self::spawn`].
+    /// The two ends of a pipe without data. Each thread of [`Self::spawn`] watches the reading end,
+    /// and exits when the seal is dropped and the writing end closes.
     alive: PipeReader,
     _keep_alive: PipeWriter,
 }
@@ -107,6 +107,7 @@ impl Seal {
         let (sender, receiver) = mpsc::channel();
 
         std::thread::Builder::new().spawn(move || {
+            // Tokio can start a child only inside its runtime.
             let _runtime = runtime.enter();
             let filter = match SocketFilter::install() {
                 Ok(filter) => filter,

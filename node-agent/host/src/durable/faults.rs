@@ -46,6 +46,14 @@ enum Undo {
 }
 
 impl Undo {
+    /// Whether a sync of `directory` makes this change durable.
+    fn is_synced_with(&self, directory: &Path) -> bool {
+        match self {
+            Self::Truncate(_) => false,
+            Self::Remove(path) | Self::Rename { to: path, .. } => path.parent() == Some(directory),
+        }
+    }
+
     fn path(&mut self) -> Option<&mut PathBuf> {
         match self {
             Self::Truncate(path) | Self::Remove(path) => Some(path),
@@ -173,15 +181,10 @@ pub fn record_rename(from: &Path, to: &Path, former: Option<Vec<u8>>) {
 
 /// Records that the names in `directory` are durable now. The content of its files is not.
 pub fn record_directory_sync(directory: &Path) {
-    let is_in_directory = |path: &Path| path.parent() == Some(directory);
     edit_undo_list(|unsynced| {
-        let (still_unsynced, now_durable): (Vec<_>, Vec<_>) = std::mem::take(unsynced)
+        let (now_durable, still_unsynced): (Vec<_>, Vec<_>) = std::mem::take(unsynced)
             .into_iter()
-            .partition(|undo| match undo {
-                Undo::Truncate(_) => true,
-                Undo::Remove(path) => !is_in_directory(path),
-                Undo::Rename { to, .. } => !is_in_directory(to),
-            });
+            .partition(|undo| undo.is_synced_with(directory));
         *unsynced = still_unsynced;
         for undo in now_durable {
             if let Undo::Rename { from, to, .. } = undo {

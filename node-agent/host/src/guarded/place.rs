@@ -15,7 +15,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl Place {
     /// # Errors
     /// Those of `open`.
     pub fn inside(directory: &Path) -> io::Result<Self> {
-        // `walk` takes this name last, so it has entered the directory by then.
+        // Walk `DIRECTORY/.`. The names are in reverse order, so `.` comes first.
         let mut names = vec![".".into()];
         names.extend(reversed_names(&std::path::absolute(directory)?));
         Self::walk(names)
@@ -111,15 +111,7 @@ impl Place {
     /// Resolves a path like the kernel. `remaining_names` is a stack of its names, with the next
     /// one on top.
     fn walk(mut remaining_names: Vec<OsString>) -> io::Result<Self> {
-        let root = File::from(openat(CWD, "/", HANDLE_FLAGS, Mode::empty())?);
-        let mut place = Self {
-            system_owner: root.metadata()?.uid(),
-            directory: Arc::new(root),
-            directory_path: PathBuf::new(),
-            name: ".".into(),
-            foreign_links: Vec::new(),
-            exposures: Vec::new(),
-        };
+        let mut place = Self::at_root()?;
         let mut links_followed = 0;
         // An absolute path begins with the name `/`, so it needs no special case.
         while let Some(name) = remaining_names.pop() {
@@ -136,16 +128,8 @@ impl Place {
                 if links_followed > MAX_LINKS {
                     return Err(Errno::LOOP.into());
                 }
-                if let Some(owner) = place.foreign_owner(&metadata) {
-                    place.foreign_links.push(ForeignLink {
-                        path: place.directory_path.join(name),
-                        owner,
-                    });
-                }
-                // With an empty name, this reads the very link whose owner was just checked.
-                let target = readlinkat(&entry, "", Vec::new())?;
-                let target = Path::new(OsStr::from_bytes(target.as_bytes()));
-                remaining_names.extend(reversed_names(target));
+                let target = place.read_link(&name, &entry, &metadata)?;
+                remaining_names.extend(reversed_names(&target));
             } else if remaining_names.is_empty() && name != "/" && name != ".." {
                 // The last name is not entered: a place is a directory and a name in it.
                 return Ok(Self { name, ..place });
@@ -155,6 +139,32 @@ impl Place {
         }
         // The path ended with `/` or `..`, so the place is `.` in the directory entered last.
         Ok(place)
+    }
+
+    /// The start of every walk. Its path stays empty until the walk enters the name `/`.
+    fn at_root() -> io::Result<Self> {
+        let root = File::from(openat(CWD, "/", HANDLE_FLAGS, Mode::empty())?);
+        Ok(Self {
+            system_owner: root.metadata()?.uid(),
+            directory: Arc::new(root),
+            directory_path: PathBuf::new(),
+            name: ".".into(),
+            foreign_links: Vec::new(),
+            exposures: Vec::new(),
+        })
+    }
+
+    /// Returns the target of a link in this directory, and records the link if it is foreign.
+    fn read_link(&mut self, name: &OsStr, link: &File, metadata: &Metadata) -> io::Result<PathBuf> {
+        if let Some(owner) = self.foreign_owner(metadata) {
+            self.foreign_links.push(ForeignLink {
+                path: self.directory_path.join(name),
+                owner,
+            });
+        }
+        // With an empty name, this reads the very link whose owner was just checked.
+        let target = readlinkat(link, "", Vec::new())?;
+        Ok(OsString::from_vec(target.into_bytes()).into())
     }
 
     fn open_entry(&self, name: &OsStr) -> Result<File, Errno> {
@@ -182,17 +192,10 @@ impl Place {
         }
         self.directory = Arc::new(directory);
 
-        // Members of root's own group do not count as other users.
-        let write_bits = if metadata.gid() == 0 {
-            libc::S_IWOTH
-        } else {
-            libc::S_IWOTH | libc::S_IWGRP
-        };
-        // In a sticky directory such as /tmp, users can replace only their own files.
-        let is_sticky = metadata.mode() & libc::S_ISVTX != 0;
-        let is_writable_by_others = metadata.mode() & write_bits != 0 && !is_sticky;
         let owner = self.foreign_owner(metadata);
-        if owner.is_some() || (is_writable_by_others && rustix::process::geteuid().is_root()) {
+        let is_exposed_by_mode =
+            is_writable_by_others(metadata) && rustix::process::geteuid().is_root();
+        if owner.is_some() || is_exposed_by_mode {
             self.exposures.push(Exposure {
                 directory: self.directory_path.clone(),
                 owner,
@@ -271,7 +274,7 @@ impl Place {
     /// `PermissionDenied`.
     pub fn check_readable(&self, file: &Metadata, reader: &Rights) -> io::Result<()> {
         let path = self.real_path();
-        // Only root can have opened a file on behalf of a user who may not read it.
+        // The check is needed only if this process is root and the reader is not.
         if !reader.drops_root() {
             return Ok(());
         }
@@ -391,6 +394,19 @@ impl Place {
             .map(|entry| Ok(inside.sibling(entry?.file_name())))
             .collect()
     }
+}
+
+/// Whether the mode of a directory lets other users replace root's files in it.
+fn is_writable_by_others(metadata: &Metadata) -> bool {
+    // Members of root's own group do not count as other users.
+    let write_bits = if metadata.gid() == 0 {
+        libc::S_IWOTH
+    } else {
+        libc::S_IWOTH | libc::S_IWGRP
+    };
+    // In a sticky directory such as /tmp, users can replace only their own files.
+    let is_sticky = metadata.mode() & libc::S_ISVTX != 0;
+    metadata.mode() & write_bits != 0 && !is_sticky
 }
 
 /// Whether `reader` can open `path`, and gets `file` there.

@@ -62,6 +62,14 @@ impl SocketFilter {
 
     /// Refuses sockets until the other end of `alive` closes. Calls `count` before each refusal.
     pub fn refuse_until_closed(self, alive: &PipeReader, mut count: impl FnMut()) {
+        while self.wait_for_question(alive) {
+            self.refuse_next(&mut count);
+        }
+    }
+
+    /// Blocks until the kernel has a question. Returns false once the other end of `alive` closes.
+    fn wait_for_question(&self, alive: &PipeReader) -> bool {
+        const NO_TIMEOUT: libc::c_int = -1;
         loop {
             let mut watched =
                 [self.questions.as_raw_fd(), alive.as_raw_fd()].map(|fd| libc::pollfd {
@@ -69,14 +77,15 @@ impl SocketFilter {
                     events: libc::POLLIN,
                     revents: 0,
                 });
-            // SAFETY: The array has two elements. After a signal, both have no events.
-            unsafe { libc::poll(watched.as_mut_ptr(), 2, -1) };
-            let [questions, closed] = watched.map(|entry| entry.revents);
-            if closed != 0 {
-                return;
+            // If a signal interrupts the call, it reports no events, and the loop repeats it.
+            // SAFETY: The array has two elements.
+            unsafe { libc::poll(watched.as_mut_ptr(), 2, NO_TIMEOUT) };
+            let [question_events, pipe_events] = watched.map(|entry| entry.revents);
+            if pipe_events != 0 {
+                return false;
             }
-            if questions & libc::POLLIN != 0 {
-                self.refuse_next(&mut count);
+            if question_events & libc::POLLIN != 0 {
+                return true;
             }
         }
     }

@@ -1,8 +1,8 @@
 //! A small client for Kong's Admin and Status API on this machine.
 //!
-//! This file has the client, the plugin entities, paging and workspaces. `request` sends single
-//! requests, and the other modules each add the calls for one topic. A *row* is the JSON of an
-//! entity.
+//! This file has the client, the plugin entities and workspaces. `request` sends single requests,
+//! `paging` reads collections, and the other modules each add the calls for one topic. A *row* is
+//! the JSON of an entity.
 
 mod configuration;
 mod consumers;
@@ -13,14 +13,14 @@ mod hybrid;
 pub mod listen;
 mod metrics;
 mod page;
+mod paging;
 mod request;
 mod root;
 pub mod scrape;
 pub mod secret;
 mod workspace;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -60,8 +60,6 @@ pub static USER_AGENT: LazyLock<String> = LazyLock::new(|| {
         Digest::of(crate::process::boot_id().as_bytes()).short()
     )
 });
-/// A collection with more pages is taken to be endless.
-const MAX_PAGES: usize = 10_000;
 const PAGE_SIZE: usize = 1000;
 /// An error quotes at most this much of an invalid id.
 const MAX_QUOTED_ID_CHARS: usize = 80;
@@ -88,7 +86,7 @@ pub struct AdminApi {
     timeout: Duration,
     credentials: Credentials,
     token_header: String,
-    /// The header value that a scratch Kong demands.
+    /// The header value that a *scratch Kong* demands: a temporary Kong that tests a change.
     secret: Option<Secret>,
     /// Set if `GET /` may fail on this node because of a bug in Kong.
     root_workaround: Option<root::RootWorkaround>,
@@ -140,6 +138,13 @@ impl AdminApi {
             secret: Some(secret),
             ..self
         }
+    }
+
+    /// Gives each request more time.
+    #[must_use]
+    pub fn with_extra_time(mut self, extra: Duration) -> Self {
+        self.timeout += extra;
+        self
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
@@ -207,18 +212,18 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::entities`].
     pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
-        let mut found = vec![Vec::new(); plugins.len()];
+        let mut entities_by_plugin = vec![Vec::new(); plugins.len()];
         self.for_each_entity(|workspace, id, row| {
             if let Some(at) = plugins
                 .iter()
                 .position(|plugin| row["name"] == plugin.as_str())
             {
-                found[at].push(entity_from_row(id, row, workspace));
+                entities_by_plugin[at].push(entity_from_row(id, row, workspace));
             }
         })
         .await?;
-        found.iter_mut().for_each(|entities| entities.sort());
-        Ok(found)
+        entities_by_plugin.iter_mut().for_each(|entities| entities.sort());
+        Ok(entities_by_plugin)
     }
 
     /// Those of `plugins` that have entities, each with the Kubernetes objects behind them.
@@ -254,76 +259,6 @@ impl AdminApi {
         Ok(())
     }
 
-    /// Calls `visit` with every row of a collection and its id, page by page.
-    async fn for_each_row(
-        &self,
-        path: &str,
-        mut visit: impl FnMut(&str, &Value) + Send,
-    ) -> Result<(), Failure> {
-        self.scan_rows(path, PAGE_SIZE, IfMissing::Fail, |id, row| {
-            visit(id, &row);
-            ControlFlow::Continue(())
-        })
-        .await
-    }
-
-    /// Gives each request more time.
-    #[must_use]
-    pub fn with_extra_time(mut self, extra: Duration) -> Self {
-        self.timeout += extra;
-        self
-    }
-
-    /// As [`Self::for_each_row`], until `visit` breaks.
-    async fn scan_rows(
-        &self,
-        path: &str,
-        page_size: usize,
-        if_missing: IfMissing,
-        mut visit: impl FnMut(&str, Value) -> ControlFlow<()> + Send,
-    ) -> Result<(), Failure> {
-        // A repeated offset or id shows that the paging is broken, so rows may be missing.
-        let mut seen_offsets: HashSet<String> = HashSet::new();
-        let mut seen_ids: HashSet<String> = HashSet::new();
-        let base = format!("{path}?size={page_size}");
-        let mut next = base.clone();
-        for _ in 0..MAX_PAGES {
-            let (status, body) = self.request(Method::GET, &next).await?;
-            if status == StatusCode::NOT_FOUND && if_missing == IfMissing::NoRows {
-                return Ok(());
-            }
-            let page: Page = parse_response(&next, status, &body)?;
-            for row in page.rows(path)? {
-                let id = row["id"]
-                    .as_str()
-                    .map(str::to_owned)
-                    .ok_or_else(|| bad_response(&format!("a row of {path} has no id")))?;
-                if !seen_ids.insert(id.clone()) {
-                    return Err(bad_response(&format!("{path} lists {id} twice")));
-                }
-                if visit(&id, row).is_break() {
-                    return Ok(());
-                }
-            }
-
-            let Some(offset) = page.offset.as_str() else {
-                return match page.next {
-                    Value::Null => Ok(()),
-                    _ => Err(bad_response(&format!(
-                        "a page of {path} has `next` but no `offset`"
-                    ))),
-                };
-            };
-            if !seen_offsets.insert(offset.to_owned()) {
-                return Err(bad_response(&format!(
-                    "the pages of {path} repeat endlessly"
-                )));
-            }
-            next = format!("{base}&offset={}", percent_encode(offset));
-        }
-        Err(bad_response(&format!("{path} has too many pages")))
-    }
-
     /// The name of the service, route, consumer or consumer group that a plugin entity is attached
     /// to.
     ///
@@ -336,11 +271,11 @@ impl AdminApi {
         id: &str,
     ) -> Result<Option<String>, Failure> {
         check_id(id)?;
-        let found = self
+        let object = self
             .get_json(&format!("{}/{kind}s/{id}", workspace_path(workspace)))
             .await?;
         let text = |key: &str| {
-            found
+            object
                 .get(key)
                 .and_then(Value::as_str)
                 .filter(|name| !name.is_empty())
@@ -393,8 +328,8 @@ impl AdminApi {
             entity.id
         );
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
-        // Kong's validators quote values, and viewers read these messages. So mask the values,
-        // before the message is cut short in the middle of one.
+        // Kong's validators quote values, which may be secret, and read-only users see the message.
+        // Mask the values before the message is shortened, because a cut value would not match.
         let sent = serde_json::from_str(&entity.body).unwrap_or_default();
         let body = Secrets::all()
             .scrub(&sent, &error_message(&body))
@@ -433,15 +368,18 @@ impl AdminApi {
             .map(|row| row["name"].as_str().map(str::to_owned))
             .collect();
         let names = names.ok_or_else(|| bad_response("a workspace has no name"))?;
-        // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does
-        // not exist.
-        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
-        if names.iter().any(|name| name == DEFAULT_WORKSPACE)
-            && self.get_optional(&path).await?.is_none()
-        {
+        let lists_default = names.iter().any(|name| name == DEFAULT_WORKSPACE);
+        if lists_default && !self.has_workspace_urls().await? {
             return Ok(vec![NO_WORKSPACE.to_owned()]);
         }
         Ok(names)
+    }
+
+    /// Tests a URL below `/default`. That workspace cannot be deleted, so a 404 means that this
+    /// Kong has no such URLs.
+    async fn has_workspace_urls(&self) -> Result<bool, Failure> {
+        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
+        Ok(self.get_optional(&path).await?.is_some())
     }
 }
 

@@ -172,7 +172,10 @@ impl AdminApi {
             }
         })
         .await?;
-        unreadable.map_or(Ok(objects), Err)
+        match unreadable {
+            Some(failure) => Err(failure),
+            None => Ok(objects),
+        }
     }
 
     /// The plugin's schema in the workspace with the path `base`; `None` if the plugin is not
@@ -216,7 +219,8 @@ impl AdminApi {
     }
 }
 
-/// Flattens Kong's `fields`, which nests its messages like the body.
+/// Flattens Kong's `fields`, which nests its messages like the body. For example,
+/// `{"config": {"port": "required"}}` gives the path `config.port` with the message `required`.
 fn flatten_errors(errors: &mut BTreeMap<String, String>, path: &str, value: &Value) {
     match value {
         Value::Null => {}

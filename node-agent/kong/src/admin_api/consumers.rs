@@ -21,11 +21,18 @@ use super::{AdminApi, PAGE_SIZE, percent_encode};
 const LOOKUPS_PER_PAGE: usize = 50;
 const LOOKUPS_AT_ONCE: usize = 8;
 
+#[derive(PartialEq, Eq)]
+enum PagesRead {
+    /// The search has seen every consumer, so no lookup can find more.
+    All,
+    Part,
+}
+
 struct Search {
     /// References whose consumer is not certain yet.
     unresolved: BTreeSet<String>,
     /// By id.
-    found: BTreeMap<String, Object>,
+    consumers: BTreeMap<String, Object>,
 }
 
 impl Search {
@@ -53,7 +60,7 @@ impl Search {
             .as_ref()
             .is_some_and(|id| self.unresolved.contains(id));
         if is_named || is_candidate {
-            self.found.insert(consumer.id.clone(), consumer);
+            self.consumers.insert(consumer.id.clone(), consumer);
         }
     }
 }
@@ -69,10 +76,21 @@ impl AdminApi {
         let path = &format!("{base}/consumers");
         let mut search = Search {
             unresolved: references,
-            found: BTreeMap::new(),
+            consumers: BTreeMap::new(),
         };
 
-        // Read pages until they have cost as much as looking up the rest would.
+        if self.read_first_pages(path, &mut search).await? == PagesRead::Part {
+            self.look_up_unresolved(path, &mut search).await?;
+            if search.unresolved.iter().any(|name| needs_full_scan(name)) {
+                self.for_each_row(path, |_, row| search.consider(row))
+                    .await?;
+            }
+        }
+        Ok(search.consumers.into_values().collect())
+    }
+
+    /// Reads pages until they have cost as much as looking up the remaining references would.
+    async fn read_first_pages(&self, path: &str, search: &mut Search) -> Result<PagesRead, Failure> {
         let mut page_number = 1;
         let mut offset = String::new();
         while page_number * LOOKUPS_PER_PAGE < search.unresolved.len() {
@@ -83,13 +101,15 @@ impl AdminApi {
                 search.consider(row);
             }
             let Some(next) = page["offset"].as_str() else {
-                // That was the last page, so no lookup can find more.
-                return Ok(search.found.into_values().collect());
+                return Ok(PagesRead::All);
             };
             page_number += 1;
             offset = format!("&offset={}", percent_encode(next));
         }
+        Ok(PagesRead::Part)
+    }
 
+    async fn look_up_unresolved(&self, path: &str, search: &mut Search) -> Result<(), Failure> {
         let lookups = search
             .unresolved
             .clone()
@@ -100,16 +120,7 @@ impl AdminApi {
             .try_collect()
             .await?;
         rows.iter().for_each(|row| search.consider(row));
-
-        if search
-            .unresolved
-            .iter()
-            .any(|reference| needs_full_scan(reference))
-        {
-            self.for_each_row(path, |_, row| search.consider(row))
-                .await?;
-        }
-        Ok(search.found.into_values().collect())
+        Ok(())
     }
 
     /// Looks one consumer up by id or username, and then by custom id. Returns null if there is

@@ -196,12 +196,7 @@ impl AdminApi {
             return request.await;
         };
         let asked_at = Instant::now();
-        let hang = async {
-            // While the database hangs, `/status` still succeeds if Kong has a pooled connection
-            // left. Each request uses one up, so keep asking.
-            while self.watch_for_hang(database).await.is_ok() {}
-            database.last_outage.ongoing()
-        };
+        let hang = self.wait_for_outage(database);
         // Only a GET is abandoned when the database hangs. Kong may still carry out a write.
         let response = tokio::select! {
             biased;
@@ -226,6 +221,15 @@ impl AdminApi {
         }
     }
 
+    /// Waits until a check of the database fails. Returns the outage, or `None` if the check failed
+    /// for another reason.
+    async fn wait_for_outage(&self, database: &Database) -> Option<Failure> {
+        // While the database hangs, `/status` still succeeds if Kong has a pooled connection left.
+        // Each request uses one up, so keep asking.
+        while self.watch_for_hang(database).await.is_ok() {}
+        database.last_outage.ongoing()
+    }
+
     /// Asks Kong whether it reaches its database, and records the start or the end of an outage.
     async fn update_outage_from_status(&self, database: &Database) -> Result<(), Failure> {
         let (status, body) = self.exchange(Method::GET, STATUS, None).await?;
@@ -248,26 +252,28 @@ impl AdminApi {
 
         // Each round asks anew, because one request may wait for a single busy worker.
         let mut status_requests = FuturesUnordered::new();
-        let mut rounds = 0;
-        while rounds < HANG_ROUNDS {
+        let mut answered_rounds = 0;
+        while answered_rounds < HANG_ROUNDS {
             status_requests.push(self.update_outage_from_status(database));
-            let round = async {
-                let (answer, ()) = tokio::join!(
-                    timeout(ROUND_LENGTH, self.is_answering()),
-                    sleep(ROUND_LENGTH)
-                );
-                answer == Ok(true)
-            };
             tokio::select! {
                 biased;
                 Some(result) = status_requests.next() => return result,
-                have_workers_answered = round => {
+                have_workers_answered = self.probe_workers() => {
                     if have_workers_answered {
-                        rounds += 1;
+                        answered_rounds += 1;
                     }
                 }
             }
         }
         Err(database.record(OutageKind::Hangs))
+    }
+
+    /// Whether a worker answers a simple request within one round. Always takes the whole round.
+    async fn probe_workers(&self) -> bool {
+        let (answer, ()) = tokio::join!(
+            timeout(ROUND_LENGTH, self.is_answering()),
+            sleep(ROUND_LENGTH)
+        );
+        answer == Ok(true)
     }
 }

@@ -118,7 +118,12 @@ struct RejectedEntity {
 }
 
 impl RejectedEntity {
-    /// Parses an item of `flattened_errors`.
+    /// Parses an item of `flattened_errors`:
+    ///
+    /// ```text
+    /// {"entity_type": "plugin", "entity_id": "…", "entity_name": "acl",
+    ///  "errors": [{"field": "config.allow", "message": "expected an array"}]}
+    /// ```
     fn parse(item: &Value) -> Option<Self> {
         let text_at = |key: &str| item[key].as_str().unwrap_or_default().to_owned();
         let messages: Vec<_> = item["errors"]

@@ -54,22 +54,8 @@ impl AdminApi {
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         let mut planes = Vec::new();
-        self.for_each_row(PATH, |id, row| {
-            let text = |key: &str| {
-                to_printable_line(row.get(key).and_then(Value::as_str).unwrap_or_default())
-            };
-            planes.push(DataPlane {
-                id: id.to_owned(),
-                name: format!("{} ({})", text("hostname"), text("ip")),
-                config_hash: text("config_hash"),
-                silent_for: now.saturating_sub(Duration::from_secs(
-                    row["last_seen"].as_u64().unwrap_or_default(),
-                )),
-                incompatible: Some(text("sync_status"))
-                    .filter(|status| status.ends_with("_incompatible")),
-            });
-        })
-        .await?;
+        self.for_each_row(PATH, |id, row| planes.push(parse_data_plane(id, row, now)))
+            .await?;
         Ok(planes)
     }
 
@@ -103,6 +89,20 @@ impl AdminApi {
 
         let hasher = hashes.iter().fold(Sha256::new(), Sha256::chain_update);
         Ok(hex::encode(hasher.finalize()))
+    }
+}
+
+/// `now` is the time since the Unix epoch.
+fn parse_data_plane(id: &str, row: &Value, now: Duration) -> DataPlane {
+    let text = |key: &str| to_printable_line(row[key].as_str().unwrap_or_default());
+    let last_seen = Duration::from_secs(row["last_seen"].as_u64().unwrap_or_default());
+    let status = text("sync_status");
+    DataPlane {
+        id: id.to_owned(),
+        name: format!("{} ({})", text("hostname"), text("ip")),
+        config_hash: text("config_hash"),
+        silent_for: now.saturating_sub(last_seen),
+        incompatible: status.ends_with("_incompatible").then_some(status),
     }
 }
 

@@ -78,22 +78,17 @@ impl Listener {
             return Self::Off;
         }
 
-        match list
-            .split(',')
-            .filter_map(parse)
-            .min_by_key(|(protocol, _)| *protocol)
-        {
-            Some((protocol, address)) => {
-                let certificates =
-                    (protocol == Protocol::Tls).then(|| server.certificates(setting));
-                Self::Open(Endpoint {
-                    address,
-                    certificates,
-                    server_name: None,
-                })
-            }
-            None => Self::Unusable,
-        }
+        let usable_listeners = list.split(',').filter_map(parse);
+        // `Protocol` is ordered by preference.
+        let preferred = usable_listeners.min_by_key(|(protocol, _)| *protocol);
+        let Some((protocol, address)) = preferred else {
+            return Self::Unusable;
+        };
+        Self::Open(Endpoint {
+            address,
+            certificates: (protocol == Protocol::Tls).then(|| server.certificates(setting)),
+            server_name: None,
+        })
     }
 
     pub fn endpoint(self) -> Option<Endpoint> {
@@ -128,12 +123,17 @@ fn parse(item: &str) -> Option<(Protocol, SocketAddr)> {
     }
 
     let has_flag = |flag: &str| item.split_whitespace().any(|word| word == flag);
-    let protocol = match (has_flag("ssl"), has_flag("http2")) {
-        (true, _) => Protocol::Tls,
-        (false, true) => Protocol::PlainHttp2,
-        (false, false) => Protocol::Plain,
+    if has_flag("proxy_protocol") {
+        return None;
+    }
+    let protocol = if has_flag("ssl") {
+        Protocol::Tls
+    } else if has_flag("http2") {
+        Protocol::PlainHttp2
+    } else {
+        Protocol::Plain
     };
-    (!has_flag("proxy_protocol")).then_some((protocol, address))
+    Some((protocol, address))
 }
 
 /// A listener that the agent can use.

@@ -30,22 +30,33 @@ pub struct Root {
 
 impl Root {
     /// Whether Kong loads `plugin` without its name in the list, and would still do so with a new
-    /// list. `keeps_bundled` says whether that new list has the keyword for Kong's own plugins.
+    /// list. `keeps_bundled` says whether that new list has the keyword `bundled`.
     ///
     /// This holds for plugins that come with Kong, and for those that Enterprise streams or clones.
     pub fn loads_implicitly(&self, plugin: &str, keeps_bundled: bool) -> bool {
-        let Some(list) = self
-            .configured_plugins
-            .as_ref()
-            .or(self.prepared_plugins.as_ref())
-        else {
+        if !self.available.contains_key(plugin) {
+            return false;
+        }
+        let Some(list) = self.plugin_list() else {
             // Kong's list is unknown, so assume that a loaded plugin is a bundled one.
-            return keeps_bundled && self.available.contains_key(plugin);
+            return keeps_bundled;
         };
         let is_listed = |name: &str| list.iter().any(|listed| listed == name);
-        let loses_bundled = is_listed("bundled") && !keeps_bundled;
-        let is_loaded_implicitly = self.available.contains_key(plugin) && !is_listed(plugin);
-        is_loaded_implicitly && !loses_bundled
+        if is_listed(plugin) {
+            return false;
+        }
+        if is_listed("bundled") {
+            // Kong may load the plugin only because of that keyword.
+            return keeps_bundled;
+        }
+        true
+    }
+
+    /// The setting `plugins` of the running Kong, if it is known.
+    fn plugin_list(&self) -> Option<&[String]> {
+        self.configured_plugins
+            .as_deref()
+            .or(self.prepared_plugins.as_deref())
     }
 }
 
@@ -88,8 +99,12 @@ impl AdminApi {
                 answer => return answer,
             }
         }
+        self.assemble_root(root_workaround).await
+    }
 
-        // Collect the same facts from other endpoints.
+    /// Collects the facts of `GET /` from other endpoints.
+    async fn assemble_root(&self, root_workaround: &RootWorkaround) -> Result<Root, Failure> {
+        // Despite its name, this endpoint lists the loaded plugins, not those in use.
         let loaded = self.get_json("/plugins/enabled").await?;
         let available = loaded
             .get("enabled_plugins")

@@ -68,16 +68,22 @@ impl Scrape {
     }
 
     fn end_line(&mut self) {
-        self.has_marker |= !self.is_skipping && self.line.starts_with(MARKER_METRIC);
-        if !self.is_skipping
-            && let Some((route, counter, count)) = parse_counter(&self.line)
-        {
+        if !self.is_skipping {
+            self.count_line();
+        }
+        self.line.clear();
+        self.is_skipping = false;
+    }
+
+    fn count_line(&mut self) {
+        if self.line.starts_with(MARKER_METRIC) {
+            self.has_marker = true;
+        }
+        if let Some((route, counter, count)) = parse_counter(&self.line) {
             self.counts
                 .get_or_insert_default()
                 .add(route, counter, count);
         }
-        self.line.clear();
-        self.is_skipping = false;
     }
 }
 
@@ -105,8 +111,8 @@ fn parse_counter(line: &[u8]) -> Option<(&str, Counter, u64)> {
     let name = COUNTERS.into_iter().find(|name| line.starts_with(name))?;
     let (labels, value) = parse_labels(&line[name.len()..])?;
     let counter = match name {
-        // The last bucket has all timed responses. So has the metric `_count`, but Kong reads that
-        // later than the buckets, when it may have grown.
+        // The bucket `+Inf` counts all timed responses. The metric `_count` is not used for that:
+        // Kong reads it after the buckets, so it may include responses that they lack.
         TIME_BUCKET if labels.bound == "+Inf" => Counter::Timed,
         TIME_BUCKET => Counter::Within(parse_count(labels.bound.as_bytes())?),
         TIME_SUM => Counter::TimeSum,
@@ -129,10 +135,9 @@ fn parse_labels(mut rest: &[u8]) -> Option<(Labels<'_>, &[u8])> {
         }
 
         let at = rest.iter().position(|b| *b == b'=')?;
-        let (name, [b'=', b'"', after @ ..]) = rest.split_at(at) else {
-            return None;
-        };
-        rest = after_quote(after)?;
+        let (name, from_equals_sign) = rest.split_at(at);
+        let (value, after_value) = split_at_closing_quote(from_equals_sign.strip_prefix(b"=\"")?)?;
+        rest = after_value;
         let label = match name {
             b"route" => &mut labels.route,
             b"code" => &mut labels.code,
@@ -140,19 +145,19 @@ fn parse_labels(mut rest: &[u8]) -> Option<(Labels<'_>, &[u8])> {
             b"le" => &mut labels.bound,
             _ => continue,
         };
-        let closing_quote = after.len() - rest.len() - 1;
-        *label = str::from_utf8(&after[..closing_quote]).unwrap_or_default();
+        *label = str::from_utf8(value).unwrap_or_default();
     }
 }
 
-/// The text after a label's value. A backslash escapes the next character.
-fn after_quote(mut value: &[u8]) -> Option<&[u8]> {
+/// The text before and after the next `"`. A backslash escapes the next character.
+fn split_at_closing_quote(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut at: usize = 0;
     loop {
-        value = match value {
-            [b'"', after @ ..] => return Some(after),
-            [b'\\', _, after @ ..] | [_, after @ ..] => after,
-            [] => return None,
-        };
+        match *text.get(at)? {
+            b'"' => return Some((&text[..at], &text[at + 1..])),
+            b'\\' => at += 2,
+            _ => at += 1,
+        }
     }
 }
 

@@ -108,14 +108,7 @@ pub fn explain_certificate_error(
     error: &(dyn std::error::Error + 'static),
     files: &[PathBuf],
 ) -> Option<String> {
-    // `source` skips the error that an `io::Error` wraps.
-    let mut causes = std::iter::successors(Some(error), |&error| {
-        match error.downcast_ref::<io::Error>() {
-            Some(wrapper) => wrapper.get_ref().map(|inner| inner as _),
-            None => error.source(),
-        }
-    });
-    if !causes.any(|cause| cause.downcast_ref() == Some(&NOT_PINNED)) {
+    if !is_caused_by_unpinned_key(error) {
         return None;
     }
 
@@ -131,6 +124,19 @@ pub fn explain_certificate_error(
          if that was replaced, reload Kong",
         files.join(", ")
     ))
+}
+
+fn is_caused_by_unpinned_key(error: &(dyn std::error::Error + 'static)) -> bool {
+    if error.downcast_ref::<Error>() == Some(&NOT_PINNED) {
+        return true;
+    }
+    // `source` would skip the error that an `io::Error` wraps.
+    if let Some(wrapper) = error.downcast_ref::<io::Error>()
+        && let Some(inner) = wrapper.get_ref()
+    {
+        return is_caused_by_unpinned_key(inner);
+    }
+    error.source().is_some_and(is_caused_by_unpinned_key)
 }
 
 /// The certificates in a file; at least one.

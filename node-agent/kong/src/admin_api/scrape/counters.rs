@@ -38,6 +38,7 @@ pub(super) enum Counter {
 struct Totals {
     successes: u64,
     client_errors: u64,
+    /// The 401 and 403 among the client errors.
     denials: u64,
     server_errors: u64,
     /// The 5xx that the upstream sent.
@@ -141,13 +142,6 @@ impl Totals {
 
     fn since(&self, earlier: &Self) -> RouteCounts {
         let timed = rise(self.timed, earlier.timed);
-        let mut slower = [0; KONG_BOUNDS_MS.len()];
-        let mut within = 0;
-        for (bound, count) in slower.iter_mut().enumerate() {
-            // Kong reads its buckets one by one, so one may lag behind the bucket below it.
-            within = rise(self.within[bound], earlier.within[bound]).max(within);
-            *count = timed.saturating_sub(within);
-        }
         RouteCounts {
             successes: rise(self.successes, earlier.successes),
             client_errors: rise(self.client_errors, earlier.client_errors),
@@ -156,8 +150,23 @@ impl Totals {
             upstream_errors: rise(self.upstream_errors, earlier.upstream_errors),
             timed,
             time_ms: self.time_ms.saturating_sub(earlier.time_ms),
-            slower,
+            slower: self.count_slower_since(earlier),
         }
+    }
+
+    /// For each of [`KONG_BOUNDS_MS`], how many responses since `earlier` took longer.
+    fn count_slower_since(&self, earlier: &Self) -> [u32; KONG_BOUNDS_MS.len()] {
+        let timed = rise(self.timed, earlier.timed);
+        let mut slower = [0; KONG_BOUNDS_MS.len()];
+        let mut in_previous_bucket = 0;
+        for (index, count) in slower.iter_mut().enumerate() {
+            // A bucket includes all responses of the previous one. It may still show fewer, because
+            // Kong reads its buckets one by one.
+            let in_bucket = rise(self.within[index], earlier.within[index]).max(in_previous_bucket);
+            *count = timed.saturating_sub(in_bucket);
+            in_previous_bucket = in_bucket;
+        }
+        slower
     }
 }
 

@@ -10,22 +10,22 @@
 //! [`EnvironmentCache::infer`] finds these settings by *rendering*: it runs `kong prepare` in a
 //! temporary prefix, and compares the result with the *prepared* settings of the real prefix.
 
+mod renderer;
+
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::Path;
-use std::time::Duration;
 
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 
-use super::kong_env::{self, KongEnv, is_managed_key};
+use super::kong_env::{KongEnv, is_managed_key};
 use super::rendered::NginxFiles;
 use crate::environment::{Environment, Variables, variable};
 use crate::installation::cli::Cli;
 use crate::process::{ProcessId, supervised};
-use crate::scratch::Scratch;
+pub use renderer::Renderer;
 
 /// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its
 /// `--db-timeout`.
@@ -39,7 +39,7 @@ const SET_BY_START: [&str; 3] = [
 #[derive(Debug, Default)]
 pub struct EnvironmentCache {
     inferred: Mutex<InferredEnvironment>,
-    /// A second caller waits for the result of the first.
+    /// Held during an inference, so that a second caller waits and reuses its result.
     inference_lock: tokio::sync::Mutex<()>,
 }
 
@@ -106,18 +106,7 @@ impl EnvironmentCache {
         let conf = NodeConf::parse(text, prepared.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, prepared, renderer.cli);
 
-        // An agent in Kong's container (*supervised*) has Kong's variables. Any other lacks them.
-        if !supervised::is_supervised()
-            && let Some(key) = prepared.secret_from_environment()
-        {
-            let message = format!(
-                "{key} refers to an environment variable that only Kong's supervisor has, so a \
-                 reload by the agent would lose its value; \
-                 reload Kong through the supervisor, or keep the value in kong.conf or another \
-                 vault"
-            );
-            return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
-        }
+        check_secrets_survive_reload(prepared)?;
 
         // Reuse the last result if nothing has changed. Otherwise, guess that the same settings
         // come from variables as last time, apart from those that kctl now writes itself.
@@ -142,19 +131,46 @@ impl EnvironmentCache {
         let environment = prepared.as_environment(&keys);
 
         let mut inferred = self.inferred.lock();
-        inferred.overridden = keys
-            .iter()
-            .filter(|key| {
-                conf.get(key)
-                    .is_some_and(|value| Some(value.as_str()) != prepared.get(key))
-            })
-            .cloned()
-            .collect();
+        inferred.overridden = find_overridden_keys(&keys, &conf, prepared);
         inferred.keys = keys;
         inferred.rendered = rendered;
         inferred.fingerprint = Some(fingerprint);
         Ok(environment)
     }
+}
+
+/// Fails if a setting is a `{vault://env/…}` reference that the agent's commands cannot resolve.
+fn check_secrets_survive_reload(prepared: &KongEnv) -> Result<(), Failure> {
+    // An agent in Kong's container (*supervised*) has Kong's variables. Any other lacks them.
+    if !supervised::is_supervised()
+        && let Some(key) = prepared.secret_from_environment()
+    {
+        let message = format!(
+            "{key} refers to an environment variable that only Kong's supervisor has, so a \
+             reload by the agent would lose its value; \
+             reload Kong through the supervisor, or keep the value in kong.conf or another \
+             vault"
+        );
+        return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
+    }
+    Ok(())
+}
+
+/// Those of `keys` that kong.conf sets to another value than the running one.
+fn find_overridden_keys(
+    keys: &BTreeSet<String>,
+    conf: &NodeConf,
+    prepared: &KongEnv,
+) -> BTreeSet<String> {
+    let mut overridden = BTreeSet::new();
+    for key in keys {
+        if let Some(value) = conf.get(key)
+            && prepared.get(key) != Some(value.as_str())
+        {
+            overridden.insert(key.clone());
+        }
+    }
+    overridden
 }
 
 /// A hash of the template and of all settings except the values that kctl changes, which do not
@@ -169,117 +185,6 @@ fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
         .unwrap_or_default()
         .hash(&mut hasher);
     hasher.finish()
-}
-
-/// Renders a configuration with Kong's own command line, without changing the running Kong.
-#[derive(Clone, Copy, Debug)]
-pub struct Renderer<'a> {
-    pub cli: &'a Cli,
-    /// Prefix of the running Kong.
-    pub prefix: &'a Path,
-    /// Time limit for one command.
-    pub timeout: Duration,
-    /// Keys of kctl's own lines for nginx. They may differ; [`super::overrides`] checks them
-    /// instead.
-    pub managed_keys: &'a BTreeSet<String>,
-}
-
-impl Renderer<'_> {
-    /// Finds the settings that must be passed as variables, so that `text` renders like `prepared`.
-    /// Tries `guess` first. Returns their keys, and nginx's files as rendered with them.
-    async fn find_variable_keys(
-        &self,
-        text: &[u8],
-        prepared: &KongEnv,
-        guess: BTreeSet<String>,
-    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
-        let (differences, files) = self
-            .render(text, &prepared.as_environment(&guess), prepared)
-            .await?;
-        if differences.is_empty() {
-            return Ok((guess, files));
-        }
-
-        // The guess was wrong. Each setting that differs without any variables must have come from
-        // a variable.
-        let keys = if guess.is_empty() {
-            // The run above had no variables.
-            differences
-        } else {
-            let (differences, _) = self.render(text, &Environment::new(), prepared).await?;
-            differences
-        };
-
-        // Confirm that passing these settings as variables removes all differences.
-        let (unexplained, files) = self
-            .render(text, &prepared.as_environment(&keys), prepared)
-            .await?;
-        if unexplained.is_empty() {
-            return Ok((keys, files));
-        }
-
-        let names = Vec::from_iter(unexplained).join(", ");
-        let message = format!(
-            "loading kong.conf would change other settings of the running Kong besides its \
-             plugins: {names}; reload Kong by hand once, or correct these settings"
-        );
-        Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message))
-    }
-
-    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared
-    /// ones, and nginx's files.
-    pub async fn render(
-        &self,
-        text: &[u8],
-        environment: &Environment,
-        prepared: &KongEnv,
-    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
-        let Self {
-            cli,
-            prefix,
-            timeout,
-            managed_keys,
-        } = *self;
-        let scratch = Scratch::for_nginx(prefix, cli)?;
-        let scratch_prefix = scratch.prefix();
-        let output = scratch
-            .run(cli, &["prepare"], text, environment, timeout)
-            .await?;
-        if !output.succeeded() {
-            return Err(Failure::new(
-                Code::CONF_REFUSED,
-                output.failure_reason().replace(
-                    &*scratch_prefix.to_string_lossy(),
-                    &prefix.to_string_lossy(),
-                ),
-            ));
-        }
-
-        let real_prefix = prepared.get("prefix").map_or(prefix, Path::new);
-        let rendered = KongEnv::read(&scratch_prefix, &prepared.dialect)?;
-        let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
-        differences.retain(|key| !managed_keys.contains(key));
-
-        // The variable `LUA_PATH` leaves no trace in `.kong_env`, only in nginx's configuration.
-        // Ignore the entries that Kong's executable adds itself, which the scratch prefix has too.
-        let added_by_command =
-            kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
-        if kong_env::extra_lua_path_entries(prefix, prepared.lua_path())
-            .iter()
-            .any(|entry| !added_by_command.contains(entry))
-        {
-            differences.insert("LUA_PATH (environment)".into());
-        }
-
-        // The directives of kctl's own lines may differ, with their old or their new value.
-        let mut files = NginxFiles::read(&scratch_prefix, real_prefix);
-        for key in managed_keys {
-            for value in [prepared.get(key), rendered.get(key)].into_iter().flatten() {
-                files.permit(key, value);
-            }
-        }
-        Ok((differences, files))
-    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
-//! Reads a node's configuration file, with a clear error for every problem, and replaces it
-//! atomically.
+//! Reads a node's configuration file, with a clear error for every problem. The module `write`
+//! replaces it.
 //!
 //! The agent may be root while Kong's user owns the directory. So all access goes through a
 //! [`Place`], which pins that directory and knows whether another user could have planted a link.
 
+mod write;
+
 use std::fs;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,21 +16,16 @@ use std::time::SystemTime;
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::{MAX_BYTES, WrongFileKind, too_large};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_host::durable::{self, fault_point, faults};
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::Place;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
 use crate::identity::{Identity, Source};
 
-/// The name under which tests can inject a fault into a write.
-const STEP: &str = "conf.write";
 /// First line of a kong.conf that kctl creates because there was none.
 const NEW_FILE_TEXT: &[u8] = b"# Created by kctl: this node had no kong.conf. \
     KONG_... variables in Kong's start environment override it.\n";
-/// Backups kept beside the agent's state.
-const MAX_BACKUPS: usize = 10;
 /// Settings by which a file under another name shows that it is a kong.conf.
 const TYPICAL_KEYS: [&str; 8] = [
     "proxy_listen",
@@ -68,19 +65,7 @@ impl ConfFile {
         let shown = path.display();
         let place = Place::resolve(path).map_err(|e| read_failure(path, &e))?;
         let metadata = place.metadata().map_err(|e| read_failure(path, &e))?;
-        if !metadata.is_file() {
-            let what = if metadata.is_dir() {
-                "a directory"
-            } else {
-                "not a regular file"
-            };
-            let message =
-                format!("{shown} is {what}; name the kong.conf that this node was started with");
-            return Err(Failure::new(Code::CONF_NOT_A_FILE, message));
-        }
-        if metadata.len() > MAX_BYTES as u64 {
-            return Err(too_large());
-        }
+        check_kind_and_size(path, &metadata)?;
 
         let mut text = Vec::new();
         let file = place.open().map_err(|e| read_failure(path, &e))?;
@@ -121,20 +106,21 @@ impl ConfFile {
         self.origin.as_ref().map(|(place, _)| place)
     }
 
-    /// Checks that Kong may read the file, if another user can have put it in the place of
-    /// kong.conf. `kong` finds Kong's user, and is called only in that case.
+    /// Checks that Kong's user may read the file. Otherwise that user could put a private file of
+    /// root in the place of kong.conf, and let the agent read it. `kong` finds that user, and is
+    /// called only if such a swap is possible.
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
     pub fn check_readable_by(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
-        // A place is exposed if another user can change a directory or owns a link on its path.
-        let exposed = self
-            .origin
-            .as_ref()
-            .filter(|(place, _)| place.exposure().is_some() || place.has_foreign_link());
-        let Some((place, metadata)) = exposed else {
+        let Some((place, metadata)) = &self.origin else {
             return Ok(());
         };
+        // Another user can swap the file by changing a directory, or a link, on its path.
+        let can_be_swapped = place.exposure().is_some() || place.has_foreign_link();
+        if !can_be_swapped {
+            return Ok(());
+        }
         let kong = kong();
         // Skip the check if Kong's user is only a guess, and no link of another user leads here.
         // The agent may have to edit a file that only root can read before Kong starts.
@@ -161,8 +147,10 @@ impl ConfFile {
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
     pub fn read_user_path(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let file = Self::read(path, grammar)?;
-        file.wrong_file_kind()
-            .map_or(Ok(file), |kind| Err(kind.error(path)))
+        match file.wrong_file_kind() {
+            Some(kind) => Err(kind.error(path)),
+            None => Ok(file),
+        }
     }
 
     /// The kind of the file, if it is not a kong.conf.
@@ -193,196 +181,6 @@ impl ConfFile {
             read => read,
         }
     }
-
-    /// The path in `backups` for a copy of the file as it was read; `None` if the newest backup is
-    /// equal. Deletes the oldest backups to make room.
-    ///
-    /// # Errors
-    /// Those of `mkdir` and `readdir`.
-    #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    pub fn plan_backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
-        durable::make_directories(backups)?;
-        let mut existing: Vec<PathBuf> = fs::read_dir(backups)?
-            .filter_map(|entry| entry.ok().map(|entry| entry.path()))
-            .collect();
-        existing.sort();
-        let newest_text = existing
-            .last()
-            .and_then(|newest| guarded::read(newest).ok());
-        if newest_text.as_ref() == Some(&self.text) {
-            return Ok(None);
-        }
-
-        let surplus = (existing.len() + 1).saturating_sub(MAX_BACKUPS);
-        for oldest in existing.iter().take(surplus) {
-            let _best_effort = guarded::remove_file(oldest);
-        }
-
-        // Leading zeros make the names sort by age.
-        let stamp = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_millis();
-        Ok(Some(backups.join(format!("kong.conf.{stamp:015}"))))
-    }
-
-    /// Copies the file as it was read to `backups`, then replaces it with `text` if it has not
-    /// changed since.
-    ///
-    /// # Errors
-    /// As [`Self::replace`].
-    pub fn replace_with_backup(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
-        let copy = self
-            .plan_backup(backups)
-            .map_err(|e| self.write_failure(&e))?;
-        if let Some(copy) = copy {
-            durable::replace("conf.backup", &copy, &self.text)
-                .map_err(|e| self.write_failure(&e))?;
-        }
-        self.replace(text)
-    }
-
-    /// Replaces the file with `text` if it has not changed since it was read.
-    ///
-    /// # Errors
-    /// `CONF_CHANGED` when another program wrote it meanwhile; `CONF_READ_ONLY`,
-    /// `CONF_NOT_REPLACEABLE`, `CONF_OWNER`, `DISK_FULL`, `CONF_NOT_WRITTEN`. The file is untouched
-    /// after each.
-    pub fn replace(&self, text: &[u8]) -> Result<(), Failure> {
-        let is_read_only = self.mode & 0o222 == 0;
-        if is_read_only {
-            let message = format!(
-                "{} is read-only; make it writable for its owner, so that kctl can manage its \
-                 plugins",
-                self.target.display()
-            );
-            return Err(Failure::new(Code::CONF_READ_ONLY, message));
-        }
-
-        let place = self.place_to_write()?;
-        let temporary = temporary_beside(&place);
-        let result = self
-            .write_temporary(&temporary, text)
-            .and_then(|()| self.ensure_unchanged(&place))
-            .and_then(|()| rename_durably(&temporary, &place).map_err(|e| self.write_failure(&e)));
-
-        if result.is_err() {
-            // Delete the temporary file, if it is still there.
-            let _ = temporary.remove();
-        }
-        result
-    }
-
-    /// Checks that the file may be replaced, or creates the directory for a new one.
-    fn place_to_write(&self) -> Result<Place, Failure> {
-        let Some(place) = self.resolved_place() else {
-            tracing::info!(
-                path = %self.target.display(),
-                "created, because this node had no kong.conf"
-            );
-            if let Some(directory) = self.target.parent() {
-                durable::make_directories(directory).map_err(|e| self.write_failure(&e))?;
-            }
-            return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
-        };
-        // Through a link of its own, Kong's user could make root overwrite any file. So check that
-        // the owner of the link may write the target.
-        //
-        // Skip that for a file that is clearly a kong.conf, because Kong's package makes Kong's
-        // user the owner even of links that root created. This is safe: that user cannot make
-        // another of root's files look like a kong.conf.
-        if !self.is_clearly_kongs() {
-            place
-                .check_writable()
-                .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
-        }
-        Ok(place.clone())
-    }
-
-    /// Writes `text` with the owner and mode of the original. `fault_point` and `faults` are hooks
-    /// for tests that inject faults.
-    fn write_temporary(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
-        // The owner or mode of a file that an earlier run left behind may be wrong.
-        let _ = place.remove();
-        let temporary = &place.pinned();
-        let failed = |error: io::Error| self.write_failure(&error);
-
-        fault_point(STEP, "before").map_err(failed)?;
-        let mut file = place.create().map_err(failed)?;
-        faults::record_creation(temporary);
-        file.write_all(text).map_err(failed)?;
-
-        let metadata = file.metadata().map_err(failed)?;
-        let (user, group) = self.owner;
-        if (metadata.uid(), metadata.gid()) != (user, group) {
-            fchown(&file, Some(user), Some(group)).map_err(|_| {
-                let whom = if metadata.uid() == user {
-                    "group"
-                } else {
-                    "user"
-                };
-                let message = format!(
-                    "{} belongs to another {whom}, and the agent may not write files for that \
-                     {whom}",
-                    self.target.display()
-                );
-                Failure::new(Code::CONF_OWNER, message)
-            })?;
-        }
-        file.set_permissions(fs::Permissions::from_mode(self.mode))
-            .map_err(failed)?;
-        faults::record_write(temporary);
-        fault_point(STEP, "written").map_err(failed)?;
-
-        durable::sync(&file);
-        faults::record_sync(temporary);
-        fault_point(STEP, "synced").map_err(failed)
-    }
-
-    fn ensure_unchanged(&self, place: &Place) -> Result<(), Failure> {
-        let is_unchanged = match place.read() {
-            Ok(current) => !self.is_new && current == self.text,
-            Err(error) => self.is_new && error.kind() == io::ErrorKind::NotFound,
-        };
-        if is_unchanged {
-            return Ok(());
-        }
-        let message = format!(
-            "another program changed {} at the same moment",
-            self.target.display()
-        );
-        Err(Failure::new(Code::CONF_CHANGED, message))
-    }
-
-    pub fn write_failure(&self, error: &io::Error) -> Failure {
-        let path = self.target.display();
-        let (code, hint) = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                (Code::DISK_FULL, "make room on its file system")
-            }
-            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => (
-                Code::CONF_READ_ONLY,
-                "give the agent write access to it and its directory",
-            ),
-            io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => (
-                Code::CONF_NOT_REPLACEABLE,
-                "mount its directory instead of the single file, so that it can be replaced as a \
-                 whole",
-            ),
-            _ => (Code::CONF_NOT_WRITTEN, "check its file system"),
-        };
-        Failure::new(
-            code,
-            format!("{path} could not be written ({error}); {hint}"),
-        )
-    }
-}
-
-fn rename_durably(from: &Place, to: &Place) -> io::Result<()> {
-    durable::rename_unsynced(&from.pinned(), &to.pinned())?;
-    fault_point(STEP, "renamed")?;
-    durable::sync_directory(&to.pinned_directory())?;
-    fault_point(STEP, "done")
 }
 
 pub(crate) fn temporary_beside(target: &Place) -> Place {
@@ -396,6 +194,24 @@ pub fn remove_leftover(path: &Path) {
         // Usually there is none.
         let _ = temporary_beside(&target).remove();
     }
+}
+
+fn check_kind_and_size(path: &Path, metadata: &fs::Metadata) -> Result<(), Failure> {
+    let shown = path.display();
+    if !metadata.is_file() {
+        let what = if metadata.is_dir() {
+            "a directory"
+        } else {
+            "not a regular file"
+        };
+        let message =
+            format!("{shown} is {what}; name the kong.conf that this node was started with");
+        return Err(Failure::new(Code::CONF_NOT_A_FILE, message));
+    }
+    if metadata.len() > MAX_BYTES as u64 {
+        return Err(too_large());
+    }
+    Ok(())
 }
 
 fn read_failure(path: &Path, error: &io::Error) -> Failure {

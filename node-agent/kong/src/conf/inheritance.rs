@@ -91,16 +91,7 @@ impl ScratchConfig {
         let settings_text = searchable_settings(&conf, environment, datastore);
 
         let mut environment = environment.clone();
-        environment.retain(|name, _| match key_of(name) {
-            // Not a `KONG_*` variable.
-            None => true,
-            Some(key) if datastore.inherits(&key) => true,
-            Some(key) if is_kong_setting(&key) => false,
-            // This is a plugin's variable, or a setting that kctl does not know. If its name
-            // suggests a host, file or the like, keep it only if an inherited setting refers to it,
-            // as nginx's `env` directive and `{vault://env/…}` do.
-            Some(key) => !names_external_resource(&key) || settings_text.contains(name),
-        });
+        environment.retain(|name, _| inherits_variable(name, datastore, &settings_text));
         Self { conf, environment }
     }
 
@@ -111,8 +102,8 @@ impl ScratchConfig {
     /// Lets Kong learn the plugins of `servers` without starting a server. Kong learns them from
     /// each server's *query* command, which runs in `directory`.
     ///
-    /// The servers get no start command. Kong would then run the program that has the server's
-    /// name, and it rejects an empty command. So they also get names that no program has.
+    /// Kong rejects an empty start command. Without any, it runs the program that has the server's
+    /// name. So each server gets no start command, and a new name that no program has.
     pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
         let directory = directory.to_str().filter(|path| *path != "/");
         let cd_command = directory
@@ -157,7 +148,28 @@ impl ScratchConfig {
     }
 }
 
-/// The inherited settings as one text in upper case, in which to search for names of variables.
+/// Whether a scratch Kong gets the variable `name`. `settings_text` has the inherited settings.
+fn inherits_variable(name: &str, datastore: Datastore, settings_text: &str) -> bool {
+    let Some(key) = key_of(name) else {
+        // Only `KONG_*` variables can be settings.
+        return true;
+    };
+    if datastore.inherits(&key) {
+        return true;
+    }
+    if is_kong_setting(&key) {
+        return false;
+    }
+    // This is a plugin's variable, or a setting that kctl does not know.
+    if names_external_resource(&key) {
+        // Keep it only if a setting refers to it, as nginx's `env` and `{vault://env/…}` do.
+        return settings_text.contains(name);
+    }
+    true
+}
+
+/// The inherited settings as one text, in which to search for names of variables. It is spelled
+/// like such a name, because `{vault://env/kong-redis-host}` refers to `KONG_REDIS_HOST`.
 fn searchable_settings(conf: &[u8], environment: &Environment, datastore: Datastore) -> String {
     let mut text = String::from_utf8_lossy(conf).into_owned();
     for (name, value) in environment {
@@ -181,10 +193,14 @@ pub fn key_of(variable: &str) -> Option<String> {
 /// includes the licence. Kong's other settings are not, because the agent takes those from the
 /// configuration that Kong has rendered.
 pub fn is_for_plugins(name: &str) -> bool {
-    let is_setting = key_of(name).is_some_and(|key| {
-        (is_inherited(&key) || is_kong_setting(&key)) && !key.starts_with("license_")
-    });
-    !is_setting && !belongs_to_process(name)
+    if belongs_to_process(name) {
+        return false;
+    }
+    let Some(key) = key_of(name) else {
+        return true;
+    };
+    let is_setting = is_inherited(&key) || is_kong_setting(&key);
+    key.starts_with("license_") || !is_setting
 }
 
 /// Whether a variable is meant only for the running Kong's own processes, or for kctl.
@@ -194,20 +210,20 @@ pub fn belongs_to_process(name: &str) -> bool {
 }
 
 fn is_inherited(key: &str) -> bool {
-    INHERITED_KEYS
-        .split_whitespace()
-        .any(|listed| listed == key)
-        || has_prefix_in(key, ALWAYS_INHERITED_PREFIXES)
-        || (has_prefix_in(key, INHERITED_PREFIXES) && !names_external_resource(key))
+    if is_word_in(key, INHERITED_KEYS) || has_prefix_in(key, ALWAYS_INHERITED_PREFIXES) {
+        return true;
+    }
+    has_prefix_in(key, INHERITED_PREFIXES) && !names_external_resource(key)
 }
 
 /// Whether a key that is not inherited looks like a setting of Kong, and not like a plugin's.
 fn is_kong_setting(key: &str) -> bool {
     let first = key.split('_').next().unwrap_or_default();
-    OTHER_SETTING_WORDS
-        .split_whitespace()
-        .any(|word| word == first)
-        || has_prefix_in(key, INHERITED_PREFIXES)
+    is_word_in(first, OTHER_SETTING_WORDS) || has_prefix_in(key, INHERITED_PREFIXES)
+}
+
+fn is_word_in(word: &str, list: &str) -> bool {
+    list.split_whitespace().any(|listed| listed == word)
 }
 
 fn has_prefix_in(key: &str, prefixes: &str) -> bool {
@@ -219,9 +235,7 @@ fn has_prefix_in(key: &str, prefixes: &str) -> bool {
 /// Whether a setting's name ends like that of a command, a socket, a listener, a file or a peer.
 fn names_external_resource(key: &str) -> bool {
     let last = key.rsplit('_').next().unwrap_or_default();
-    EXTERNAL_RESOURCE_WORDS
-        .split_whitespace()
-        .any(|word| word == last)
+    is_word_in(last, EXTERNAL_RESOURCE_WORDS)
 }
 
 #[cfg(test)]

@@ -6,7 +6,10 @@
 //! calls it `kong.conf`. Older versions have none: there, the next reload loads the node's own
 //! file.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod delays;
+mod differences;
+
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -23,21 +26,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
 use crate::admin_api::listen::{Listener, Server};
-use crate::environment::variable;
 use crate::logs::log_file;
 use crate::process::{self, supervised};
-
-/// A list to which Kong adds the certificate of its cluster at every load, even if the list already
-/// has it.
-const TRUSTED_CERTIFICATES: &str = "lua_ssl_trusted_certificate";
-
-/// Kong's default for `db_update_frequency` and `worker_state_update_frequency`, in seconds.
-const DEFAULT_UPDATE_FREQUENCY: f64 = 5.0;
-
-/// A safety margin on the time that a change takes to reach a read replica.
-const REPLICA_MARGIN_MS: u64 = 1000;
-/// For the rebuild of a worker's plugins, and for timers that fire late.
-pub const REBUILD_MARGIN_MS: u64 = 500;
+pub use delays::REBUILD_MARGIN_MS;
 
 /// Whether kctl may change this setting. All others must stay the same over a reload.
 pub(super) fn is_managed_key(key: &str) -> bool {
@@ -50,7 +41,7 @@ pub struct KongEnv {
     pub(super) values: BTreeMap<String, String>,
     /// The file, as the editor reads it.
     pub conf: NodeConf,
-    /// The dialect of the Kong that rendered it.
+    /// The files and formats of the version of Kong that rendered it.
     pub dialect: Dialect,
     pub modified: SystemTime,
     /// User and group that own the file.
@@ -76,20 +67,8 @@ impl KongEnv {
     /// # Errors
     /// As [`Self::read`].
     pub fn from_file(path: &Path, dialect: &Dialect) -> Result<Self, Failure> {
-        let read_failure = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                let message = format!(
-                    "{} is missing or empty: no Kong was started with this prefix yet",
-                    path.display()
-                );
-                Failure::new(Code::NOT_PREPARED, message)
-            }
-            _ => Failure::new(
-                Code::PREFIX_UNREADABLE,
-                format!("{} cannot be read ({error})", path.display()),
-            ),
-        };
-        let metadata = fs::metadata(path).map_err(read_failure)?;
+        let failed = |error: io::Error| read_failure(path, &error);
+        let metadata = fs::metadata(path).map_err(failed)?;
 
         // Kong writes no comments after these values, whatever its rules for comments in kong.conf
         // are.
@@ -100,10 +79,10 @@ impl KongEnv {
             }),
             Grammar::Yml(key) => Grammar::Yml(key),
         };
-        let conf = NodeConf::parse(&guarded::read(path).map_err(read_failure)?, grammar)?;
+        let conf = NodeConf::parse(&guarded::read(path).map_err(failed)?, grammar)?;
         // A complete file always names its prefix.
         if conf.get("prefix").is_none() {
-            return Err(read_failure(io::ErrorKind::NotFound.into()));
+            return Err(not_prepared(path));
         }
 
         let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
@@ -233,7 +212,7 @@ impl KongEnv {
     }
 
     /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share,
-    /// or of the one that signs theirs.
+    /// or of the one that signs theirs. Empty outside a hybrid cluster, or without a certificate.
     pub fn cluster_hash(&self) -> String {
         if self.role() == KongRole::Traditional {
             return String::new();
@@ -253,58 +232,8 @@ impl KongEnv {
         hex::encode(Sha256::digest(text.trim_ascii()))
     }
 
-    /// Milliseconds for which a reloaded Kong may still see a deleted entity. It reads the database
-    /// again, so only a read replica that lags behind can show one.
-    pub fn propagation_ms(&self) -> u64 {
-        if self.get("pg_ro_host").is_none() {
-            return 0;
-        }
-        self.config_delay_ms() + REPLICA_MARGIN_MS
-    }
-
-    /// Milliseconds for which workers may still use an entity that has changed in the database.
-    /// They poll it, and then rebuild.
-    pub fn config_delay_ms(&self) -> u64 {
-        if self.home() != ConfigHome::Database {
-            return 0;
-        }
-        let seconds = self.poll_seconds()
-            + self.seconds("worker_state_update_frequency", DEFAULT_UPDATE_FREQUENCY);
-        (seconds * 1000.0).max(0.0) as u64
-    }
-
-    fn poll_seconds(&self) -> f64 {
-        self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
-            + self.seconds("db_update_propagation", 0.0)
-    }
-
-    /// Milliseconds until this Kong notices a write that another node made to the database.
-    pub fn poll_ms(&self) -> u64 {
-        if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
-            return 0;
-        }
-        (self.poll_seconds() * 1000.0) as u64
-    }
-
-    /// Milliseconds from the end of [`Self::poll_ms`] until all workers use the change. It is 0 on
-    /// a control plane, which serves no clients, and if the agent has already waited for the
-    /// workers.
-    pub fn rebuild_ms(&self) -> u64 {
-        // After it loads a declarative file, the agent waits until the workers are idle again. That
-        // proves nothing if they poll for events: an idle one may not have seen the change yet.
-        let polls_for_events = self.dialect.version.major_minor() < (3, 0)
-            || matches!(self.get("legacy_worker_events"), Some("on" | "true"));
-        let is_awaited_by_agent = self.home() == ConfigHome::File && !polls_for_events;
-        if self.role() == KongRole::ControlPlane || is_awaited_by_agent {
-            return 0;
-        }
-        self.config_delay_ms()
-            .saturating_sub(self.poll_ms())
-            .saturating_add(REBUILD_MARGIN_MS)
-    }
-
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in
-    /// a file.
+    /// a file. Empty if it is unknown, or if this is no data plane.
     pub fn plane_id(&self, prefix: &Path) -> String {
         if self.role() != KongRole::DataPlane {
             return String::new();
@@ -314,17 +243,6 @@ impl KongEnv {
             None => guarded::read_to_string(prefix.join("kong.id")).unwrap_or_default(),
         };
         id.trim().to_owned()
-    }
-
-    /// How long a change may take from the database of a control plane to its data planes.
-    /// `db_update_frequency` counts twice: a control plane polls the database at that interval, and
-    /// also pauses that long between two pushes.
-    pub fn push_time(&self) -> Duration {
-        let seconds = 2.0 * self.seconds("db_update_frequency", DEFAULT_UPDATE_FREQUENCY)
-            + self.seconds("db_update_propagation", 0.0);
-        const MARGIN_SECONDS: f64 = 1.0;
-        const MAX_SECONDS: f64 = 3600.0;
-        Duration::from_secs_f64((seconds + MARGIN_SECONDS).clamp(MARGIN_SECONDS, MAX_SECONDS))
     }
 
     /// Number of workers, when it is written as a number.
@@ -353,37 +271,6 @@ impl KongEnv {
             }
         }
         paths
-    }
-
-    /// Lists the keys whose values differ between this configuration, rendered into `prefix`, and
-    /// `other`, rendered into `others_prefix`. Ignores the keys that kctl may change, and paths
-    /// that differ only in the prefix.
-    pub fn differences(
-        &self,
-        prefix: &Path,
-        other: &Self,
-        others_prefix: &Path,
-    ) -> BTreeSet<String> {
-        let prefix = prefix.to_string_lossy();
-        let others_prefix = others_prefix.to_string_lossy();
-        let keys: BTreeSet<&str> = self.keys().chain(other.keys()).collect();
-
-        let mut differences = BTreeSet::new();
-        for key in keys {
-            let other_value = other
-                .get(key)
-                .map(|value| value.replace(&*others_prefix, &prefix));
-            let is_equal = match key {
-                TRUSTED_CERTIFICATES => {
-                    list_items(self.get(key)) == list_items(other_value.as_deref())
-                }
-                _ => self.get(key) == other_value.as_deref(),
-            };
-            if !is_equal && !is_managed_key(key) {
-                differences.insert(key.to_owned());
-            }
-        }
-        differences
     }
 
     /// A key whose value is kept in an environment variable; its text is not in the file.
@@ -423,28 +310,22 @@ impl KongEnv {
             Err(_) => path.starts_with(prefix),
         }
     }
+}
 
-    /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`.
-    /// A key that is missing here was set to an empty value.
-    pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
-        keys.iter()
-            .map(|key| (variable(key), self.user_value(key)))
-            .collect()
+fn read_failure(path: &Path, error: &io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::NotFound {
+        return not_prepared(path);
     }
+    let message = format!("{} cannot be read ({error})", path.display());
+    Failure::new(Code::PREFIX_UNREADABLE, message)
+}
 
-    /// A value without the certificates that Kong itself added.
-    fn user_value(&self, key: &str) -> String {
-        let value = self.get(key).unwrap_or_default();
-        if key != TRUSTED_CERTIFICATES || self.role() != KongRole::DataPlane {
-            return value.to_owned();
-        }
-        let added = [self.get("cluster_cert"), self.get("cluster_ca_cert")];
-        let user_items = value
-            .split(',')
-            .map(str::trim)
-            .filter(|item| !added.contains(&Some(item)));
-        user_items.collect::<Vec<_>>().join(",")
-    }
+fn not_prepared(path: &Path) -> Failure {
+    let message = format!(
+        "{} is missing or empty: no Kong was started with this prefix yet",
+        path.display()
+    );
+    Failure::new(Code::NOT_PREPARED, message)
 }
 
 /// Whether a path in this setting may be one that `kong prepare` reads.
@@ -463,14 +344,6 @@ pub fn changed_at(file: &fs::Metadata) -> SystemTime {
             file.ctime().unsigned_abs(),
             file.ctime_nsec().try_into().unwrap_or(0),
         )
-}
-
-fn list_items(list: Option<&str>) -> BTreeSet<&str> {
-    list.into_iter()
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
-        .filter(|item| !item.is_empty())
-        .collect()
 }
 
 /// `lua_package_path` as nginx got it: `<conf value>;<LUA_PATH of the command>;;`.

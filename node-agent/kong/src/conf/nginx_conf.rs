@@ -44,63 +44,92 @@ pub fn unescape(argument: &str) -> String {
             Some('n') => text.push('\n'),
             Some(quoted @ ('"' | '\'' | '\\')) => text.push(quoted),
             // Any other backslash stays.
-            other => text.extend([next].into_iter().chain(other)),
+            Some(other) => text.extend(['\\', other]),
+            None => text.push('\\'),
         }
     }
     text
 }
 
 /// The directives of `text` in order. Syntax errors are left for nginx to report.
+///
+/// `http { gzip on; }` has two: `http`, and `gzip` with the argument `on` and the context `http`.
 pub fn parse(text: &str) -> Vec<Directive> {
-    let mut directives = Vec::new();
-    let mut context = Vec::new();
-    let mut words = Vec::<String>::new();
-    let mut at = 0;
-    let mut directive_start = 0;
-
-    while let Some(&byte) = text.as_bytes().get(at) {
-        let rest = &text[at..];
-        // Each arm returns the number of bytes that it has consumed.
-        at += match byte {
-            b'#' => length_through(rest, "\n"),
-            b'}' => {
-                context.pop();
-                1
-            }
+    let mut parser = Parser::default();
+    while let Some(&byte) = text.as_bytes().get(parser.position) {
+        let rest = &text[parser.position..];
+        match byte {
+            b'#' => parser.position += length_through(rest, "\n"),
+            b'}' => parser.close_block(),
             // Skip a terminator that has no directive before it.
-            b';' | b'{' if words.is_empty() => 1,
-            b';' | b'{' => {
-                let name = words.remove(0);
-                let outer_blocks = context.clone();
-                let mut length = 1;
-                if byte == b'{' && name.ends_with("_by_lua_block") {
-                    length = lua_block_length(rest);
-                    // Collapse white space, so that indentation is no difference between files.
-                    let code: Vec<_> = rest[..length].split_whitespace().collect();
-                    words.push(code.join(" "));
-                } else if byte == b'{' {
-                    context.push(name.clone());
-                }
-                directives.push(Directive {
-                    context: outer_blocks,
-                    name,
-                    args: std::mem::take(&mut words),
-                    span: directive_start..at + length,
-                });
-                length
-            }
-            _ if byte.is_ascii_whitespace() => 1,
-            _ => {
-                if words.is_empty() {
-                    directive_start = at;
-                }
-                let (word, length) = read_word(rest);
-                words.push(word.to_owned());
-                length
-            }
-        };
+            b';' | b'{' if parser.words.is_empty() => parser.position += 1,
+            b';' => parser.end_directive(";"),
+            b'{' if parser.name().ends_with("_by_lua_block") => parser.take_lua_block(rest),
+            b'{' => parser.open_block(),
+            _ if byte.is_ascii_whitespace() => parser.position += 1,
+            _ => parser.take_word(rest),
+        }
     }
-    directives
+    parser.directives
+}
+
+#[derive(Default)]
+struct Parser {
+    /// The offset of the next byte to read.
+    position: usize,
+    directives: Vec<Directive>,
+    /// Names of the open blocks, outermost first.
+    context: Vec<String>,
+    /// The name and the arguments of the unfinished directive.
+    words: Vec<String>,
+    directive_start: usize,
+}
+
+impl Parser {
+    /// The name of the unfinished directive.
+    fn name(&self) -> &str {
+        self.words.first().map_or("", String::as_str)
+    }
+
+    fn take_word(&mut self, rest: &str) {
+        if self.words.is_empty() {
+            self.directive_start = self.position;
+        }
+        let (word, length) = read_word(rest);
+        self.words.push(word.to_owned());
+        self.position += length;
+    }
+
+    fn take_lua_block(&mut self, rest: &str) {
+        let block = &rest[..lua_block_length(rest)];
+        // Collapse white space, so that indentation is no difference between files.
+        let code: Vec<_> = block.split_whitespace().collect();
+        self.words.push(code.join(" "));
+        self.end_directive(block);
+    }
+
+    fn open_block(&mut self) {
+        let name = self.name().to_owned();
+        self.end_directive("{");
+        self.context.push(name);
+    }
+
+    fn close_block(&mut self) {
+        self.context.pop();
+        self.position += 1;
+    }
+
+    /// Consumes `terminator`, and makes a directive of the words before it.
+    fn end_directive(&mut self, terminator: &str) {
+        self.position += terminator.len();
+        let name = self.words.remove(0);
+        self.directives.push(Directive {
+            context: self.context.clone(),
+            name,
+            args: std::mem::take(&mut self.words),
+            span: self.directive_start..self.position,
+        });
+    }
 }
 
 /// The word that `text` begins with, without quotation marks, and its length with them.
@@ -136,15 +165,17 @@ fn string_length(text: &str) -> usize {
 
 /// Length of the word that `text` begins with. The brace of `${name}` opens no block.
 fn bare_word_length(text: &str) -> usize {
-    let ends_word = |pair: &[u8]| match pair {
-        [b'\\', _] | [b'$', b'{'] => false,
-        [_, next] => next.is_ascii_whitespace() || b";{".contains(next),
-        _ => false,
-    };
-    text.as_bytes()
-        .windows(2)
-        .position(ends_word)
-        .map_or(text.len(), |at| at + 1)
+    let bytes = text.as_bytes();
+    (1..bytes.len())
+        .find(|&at| ends_word(bytes[at - 1], bytes[at]))
+        .unwrap_or(bytes.len())
+}
+
+fn ends_word(previous: u8, byte: u8) -> bool {
+    match (previous, byte) {
+        (b'\\', _) | (b'$', b'{') => false,
+        _ => byte.is_ascii_whitespace() || matches!(byte, b';' | b'{'),
+    }
 }
 
 /// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not

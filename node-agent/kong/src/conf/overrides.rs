@@ -76,6 +76,7 @@ fn check_lua_path(
     prepared: &KongEnv,
     path: &ManagedLuaPath,
 ) -> Result<(), Failure> {
+    // Compare the paths without kctl's own entries.
     if prepared.conf.users_lua_path(path) == file.conf.users_lua_path(path) {
         return Ok(());
     }
@@ -108,6 +109,8 @@ pub fn check_servers(
     let (Some(in_file), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
         return Ok(());
     };
+    // kctl runs a plugin server of its own for each plugin in Go. It edits the list if it needs
+    // such a server, or has listed one before.
     let edits_servers = wanted.go_releases().next().is_some() || !in_file.own_servers().is_empty();
     if !edits_servers {
         return Ok(());
@@ -145,10 +148,11 @@ fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
         .find(|server| !servers::is_own(server) && !accounted_for.contains(server))
 }
 
-/// Returns an error when kctl is about to add to an `nginx_…` key, but the running Kong has a
-/// directive under that key which comes neither from kong.conf nor from kctl. If a variable sets
-/// the key, it would override kctl's line at the next start, while a reload by kctl would drop the
-/// variable's directives.
+/// Checks the `nginx_…` keys to which kctl is about to add `managed_settings`. Every directive that
+/// the running Kong has under such a key must come from kong.conf or from kctl.
+///
+/// Any other directive may come from a variable. That variable would override kctl's line at the
+/// next start, and a reload by kctl would drop the variable's directives.
 ///
 /// Checks only directives that may be repeated. For others, the running value may be Kong's own
 /// default.
@@ -157,7 +161,7 @@ fn find_extra_server(conf: &KongConf, other: &KongConf) -> Option<String> {
 /// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running
 /// configuration.
 pub fn check_nginx(
-    conf: &ConfFile,
+    file: &ConfFile,
     prepared: &KongEnv,
     managed_settings: &BTreeSet<NginxSetting>,
 ) -> Result<(), Failure> {
@@ -166,7 +170,8 @@ pub fn check_nginx(
         .filter(|setting| setting.is_repeatable())
         .map(|setting| setting.key.as_str())
         .collect();
-    let explained = &conf.conf.users_nginx() | managed_settings;
+    let users_settings = file.conf.users_nginx();
+    let explained = &users_settings | managed_settings;
     let running = prepared.conf.nginx();
     let foreign = running
         .iter()
@@ -175,7 +180,7 @@ pub fn check_nginx(
         return Ok(());
     };
     let key = &setting.key;
-    let (code, why) = if conf.modified > prepared.modified {
+    let (code, why) = if file.modified > prepared.modified {
         (
             Code::EFFECTIVE_CONFIG_DIFFERS,
             "the file was edited after Kong last read it; reload Kong by hand".to_owned(),

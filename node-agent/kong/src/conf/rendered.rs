@@ -86,26 +86,16 @@ impl NginxFiles {
         template: Option<&Path>,
         template_advice: &str,
     ) -> Result<(), Failure> {
-        // nginx.conf sorts last, but its difference should be the one to report.
+        // Only the first difference is reported. The reverse order of names begins with nginx.conf.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
-            let Some(difference) =
-                read(&path).and_then(|running| self.describe_difference(&running, rendered))
-            else {
+            let Some(running) = read(&path) else {
                 continue;
             };
-            let remedy = match (name.as_str(), template) {
-                (MAIN, Some(template)) => format!(
-                    "kctl rendered the template {}: if it was edited, reload Kong with it by \
-                     hand; if Kong runs another one, {template_advice}",
-                    template.display()
-                ),
-                (MAIN, None) => format!(
-                    "if Kong is started with --nginx-conf, {template_advice}; \
-                     otherwise move the difference into kong.conf and reload Kong by hand"
-                ),
-                _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
+            let Some(difference) = self.describe_difference(&running, rendered) else {
+                continue;
             };
+            let remedy = advise(name, template, template_advice);
             let message = format!(
                 "kctl cannot reproduce {}: a reload would {difference}; {remedy}",
                 path.display()
@@ -132,17 +122,9 @@ impl NginxFiles {
             }
         }
 
-        let line_of =
-            |directive: &Directive| running[..directive.span.start].matches('\n').count() + 1;
         let lost = lost
             .iter()
-            .map(|directive| {
-                format!(
-                    "`{}` (line {})",
-                    describe_directive(directive),
-                    line_of(directive)
-                )
-            })
+            .map(|directive| describe_with_line(directive, running))
             .collect();
         let added = added
             .iter()
@@ -158,14 +140,28 @@ impl NginxFiles {
     /// The directives of `text` that a change of plugins must leave alone.
     fn directives_to_compare(&self, text: &str) -> Vec<Directive> {
         let mut directives = nginx_conf::parse(text);
-        directives.retain(|directive| {
-            !depends_on_plugins(directive)
-                && !self
-                    .permitted
-                    .iter()
-                    .any(|permitted| is_same(permitted, directive))
-        });
+        directives.retain(|directive| !self.may_differ(directive));
         directives
+    }
+
+    fn may_differ(&self, directive: &Directive) -> bool {
+        depends_on_plugins(directive) || self.permitted.iter().any(|other| is_same(other, directive))
+    }
+}
+
+/// What the user can do about a difference in the file `name`.
+fn advise(name: &str, template: Option<&Path>, template_advice: &str) -> String {
+    match (name, template) {
+        (MAIN, Some(template)) => format!(
+            "kctl rendered the template {}: if it was edited, reload Kong with it by \
+             hand; if Kong runs another one, {template_advice}",
+            template.display()
+        ),
+        (MAIN, None) => format!(
+            "if Kong is started with --nginx-conf, {template_advice}; \
+             otherwise move the difference into kong.conf and reload Kong by hand"
+        ),
+        _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
     }
 }
 
@@ -213,6 +209,12 @@ fn describe_directive(directive: &Directive) -> String {
     } else {
         format!("{name} …")
     }
+}
+
+/// Formats a directive with the number of its line in `text`.
+fn describe_with_line(directive: &Directive, text: &str) -> String {
+    let line = text[..directive.span.start].matches('\n').count() + 1;
+    format!("`{}` (line {line})", describe_directive(directive))
 }
 
 fn format_list(verb: &str, mut items: Vec<String>) -> Option<String> {

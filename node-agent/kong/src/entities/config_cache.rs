@@ -26,7 +26,7 @@ pub use workspaces::read_workspaces;
 
 /// The database within the LMDB file that holds Kong's entities.
 const DATABASE: &str = "_default";
-/// With those of [`ScopeKind`], the fields that the Admin API shows too.
+/// The fields of an entity that are kept, besides its references to a service, route and so on.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
@@ -34,7 +34,25 @@ const TRIES: usize = 3;
 /// Remembers the plugins' names until Kong writes another [`Version`] of its file.
 #[derive(Debug, Default)]
 pub struct ConfigCache {
-    names: Mutex<Option<(Version, BTreeSet<String>)>>,
+    names: Mutex<Option<PluginNames>>,
+}
+
+/// The plugins that have entities in one version of Kong's file.
+#[derive(Debug)]
+struct PluginNames {
+    version: Version,
+    names: BTreeSet<String>,
+}
+
+impl PluginNames {
+    fn read(path: &Path) -> Option<Self> {
+        let (version, rows) = read_rows(path)?;
+        let names = rows
+            .values()
+            .filter_map(|row| row["name"].as_str().map(str::to_owned))
+            .collect();
+        Some(Self { version, names })
+    }
 }
 
 impl ConfigCache {
@@ -46,14 +64,13 @@ impl ConfigCache {
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
         let mut cache = self.names.lock();
-        if cache.as_ref().map(|(version, _)| *version) != version {
-            let name = |row: &Value| row["name"].as_str().map(str::to_owned);
-            *cache = read_rows(&path)
-                .map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
+        let cached_version = cache.as_ref().map(|cached| cached.version);
+        if cached_version != version {
+            *cache = PluginNames::read(&path);
         }
         cache
             .as_ref()
-            .map(|(_, names)| names.clone())
+            .map(|cached| cached.names.clone())
             .unwrap_or_default()
     }
 }
@@ -113,7 +130,8 @@ fn read_consistently<T>(
     (0..TRIES).find_map(|_| {
         let snapshot = Snapshot::open(path)?;
         let result = read(&snapshot)?;
-        (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, result))
+        let is_unchanged = Snapshot::open(path)?.version == snapshot.version;
+        is_unchanged.then_some((snapshot.version, result))
     })
 }
 

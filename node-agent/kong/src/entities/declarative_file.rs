@@ -70,23 +70,27 @@ impl DeclarativeFile {
             target,
             metadata,
         };
+        file.check_replaceable()?;
+        Ok(file)
+    }
+
+    fn check_replaceable(&self) -> Result<(), Failure> {
         // Kong's user could point Kong's settings at any YAML file of root. Edit the file only if
         // it is clearly a declarative configuration.
-        if !file.text.contains("_format_version") {
+        if !self.text.contains("_format_version") {
             return Err(invalid(
-                file.place(),
+                self.place(),
                 "it has no _format_version, so it is no configuration of Kong",
             ));
         }
 
-        if file.metadata.nlink() > 1 {
+        if self.metadata.nlink() > 1 {
             let why = "it has other hard links, which would keep the old content; \
                 use symbolic links instead";
-            return Err(invalid(file.place(), why));
+            return Err(invalid(self.place(), why));
         }
-        access(file.target.pinned_directory(), Access::WRITE_OK)
-            .map_err(|e| file.not_written(&e.into()))?;
-        Ok(file)
+        access(self.target.pinned_directory(), Access::WRITE_OK)
+            .map_err(|e| self.not_written(&e.into()))
     }
 
     /// The file's path for messages, with its target if it is a link.

@@ -36,8 +36,12 @@ impl PlaneBaselines {
     /// Whether the data plane needs no new baseline. It needs one if it reports another hash, or if
     /// it was incompatible at the last recording and no longer is.
     pub fn is_up_to_date(&self, plane: &DataPlane) -> bool {
-        self.baseline(plane)
-            .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())
+        let Some(baseline) = self.baseline(plane) else {
+            return false;
+        };
+        let was_incompatible = baseline.entities.is_none();
+        let has_become_compatible = was_incompatible && plane.incompatible.is_none();
+        !has_become_compatible
     }
 
     /// The baselines to record before a write. `entities` is the digest of the control plane's
@@ -61,22 +65,24 @@ impl PlaneBaselines {
     /// The data planes that do not run the entities with the digest `entities`. That includes
     /// disconnected ones, because they can still serve requests.
     pub fn late(&self, mut planes: Vec<DataPlane>, entities: String) -> Vec<LatePlane> {
-        planes.retain(|plane| {
-            match self
-                .baseline(plane)
-                .and_then(|baseline| baseline.entities.as_ref())
-            {
-                Some(running) => *running != entities,
-                // Its hash has changed or was never recorded, so only its status can tell.
-                None => !receives_updates(plane),
-            }
-        });
+        planes.retain(|plane| self.is_late(plane, &entities));
         let late = |plane: DataPlane| LatePlane {
             connected: plane.is_connected(),
             id: plane.id,
             name: plane.name,
         };
         planes.into_iter().map(late).collect()
+    }
+
+    fn is_late(&self, plane: &DataPlane, current_entities: &str) -> bool {
+        if let Some(baseline) = self.baseline(plane)
+            && let Some(running_entities) = &baseline.entities
+        {
+            return running_entities != current_entities;
+        }
+        // No baseline tells which entities its hash stands for. Assume that it has the current ones
+        // if it gets updates at all.
+        !receives_updates(plane)
     }
 }
 

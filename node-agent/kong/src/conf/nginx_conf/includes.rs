@@ -79,24 +79,25 @@ impl Reader<'_> {
 
 /// The files that a path with `*`, `?` and `[…]` in it names, in order.
 pub fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::new()];
+    // The paths that match the parts of the pattern so far.
+    let mut paths = vec![PathBuf::new()];
     for part in pattern {
         let mask = part.as_encoded_bytes();
         if !mask.iter().any(|byte| b"*?[".contains(byte)) {
-            found.iter_mut().for_each(|path| path.push(part));
+            paths.iter_mut().for_each(|path| path.push(part));
             continue;
         }
-        let entries = found.iter().flat_map(fs::read_dir).flatten().flatten();
+        let entries = paths.iter().flat_map(fs::read_dir).flatten().flatten();
         // As in a shell, a wildcard matches no hidden file.
         let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
-        found = entries
+        paths = entries
             .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
             .map(|entry| entry.path())
             .collect();
     }
-    found.retain(|path| path.is_file());
-    found.sort();
-    found
+    paths.retain(|path| path.is_file());
+    paths.sort();
+    paths
 }
 
 fn matches_glob(mask: &[u8], name: &[u8]) -> bool {

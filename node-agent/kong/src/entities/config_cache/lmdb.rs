@@ -21,6 +21,7 @@ const PAGE_HEADER: usize = 16;
 const NODE_HEADER: usize = 8;
 /// Bytes of a meta page after its header.
 const META_SIZE: usize = 136;
+const ROOT_DEPTH: usize = 0;
 /// The root of an empty database.
 const NO_PAGE: u64 = u64::MAX;
 
@@ -141,20 +142,20 @@ impl Snapshot {
         prefix: &str,
         visit: &mut dyn FnMut(&[u8]),
     ) -> Option<()> {
-        // Look up the database's record in the main tree, and then search its own tree.
-        let depth = 0;
-        let mut database_root = None;
-        self.walk(self.root, database.as_bytes(), depth, &mut |record| {
-            // `walk` matches by prefix, and the exact name sorts first.
-            database_root = database_root.or(u64_at(record, offset::ROOT_PAGE));
+        let root = self.find_root_page(database)?;
+        self.walk(root, prefix.as_bytes(), ROOT_DEPTH, visit)
+    }
+
+    /// Looks a database up in the main tree. A missing one reads as an empty one.
+    fn find_root_page(&self, database: &str) -> Option<u64> {
+        let mut root_page: Option<u64> = None;
+        self.walk(self.root, database.as_bytes(), ROOT_DEPTH, &mut |record| {
+            // `walk` also visits longer names. The exact name sorts first, so keep the first match.
+            if root_page.is_none() {
+                root_page = u64_at(record, offset::ROOT_PAGE);
+            }
         })?;
-        // A missing database reads as an empty one.
-        self.walk(
-            database_root.unwrap_or(NO_PAGE),
-            prefix.as_bytes(),
-            depth,
-            visit,
-        )
+        Some(root_page.unwrap_or(NO_PAGE))
     }
 
     /// Visits the values below one page whose keys begin with `prefix`.
@@ -181,15 +182,7 @@ impl Snapshot {
                 }
             }
             BRANCH => {
-                // The keys from the second node on separate the children. So the number of
-                // separators up to a key is the index of the child that holds it. Find the first
-                // and the last child that can have keys with the prefix.
-                let separators = nodes.iter().skip(1).map(|node| node.key);
-                let first = separators.clone().take_while(|key| *key <= prefix).count();
-                let last = separators
-                    .take_while(|key| *key <= prefix || key.starts_with(prefix))
-                    .count();
-                for node in nodes.get(first..=last)? {
+                for node in children_with_prefix(&nodes, prefix)? {
                     self.walk(node.child_page(), prefix, depth + 1, visit)?;
                 }
             }
@@ -211,6 +204,20 @@ impl Snapshot {
     fn read_from_page(&self, page: u64, length: usize) -> Option<Vec<u8>> {
         read_at(&self.file, page.checked_mul(self.page_size as u64)?, length)
     }
+}
+
+/// The nodes of a branch page whose children can have keys with the prefix.
+///
+/// A node's key is the lower bound of its child, and the first node has none. With the keys
+/// `[none, "b", "pa", "x"]`, the prefix `p` can occur below `"b"` and `"pa"`.
+fn children_with_prefix<'a>(nodes: &'a [Node<'a>], prefix: &[u8]) -> Option<&'a [Node<'a>]> {
+    let bounds = nodes.iter().skip(1).map(|node| node.key);
+    // The number of bounds up to a key is the index of the child that holds the key.
+    let first = bounds.clone().take_while(|key| *key <= prefix).count();
+    let last = bounds
+        .take_while(|key| *key <= prefix || key.starts_with(prefix))
+        .count();
+    nodes.get(first..=last)
 }
 
 /// After its header, a page has a 16-bit pointer to each of its nodes, in the order of their keys.

@@ -56,6 +56,8 @@ impl Reader<'_> {
         })
     }
 
+    /// Reads a table. It has the end index of its array part and the size of its hash part, and
+    /// then the items and the key-value pairs. A part that the tag does not announce is left out.
     fn read_table(&mut self, tag: u32, depth: usize) -> Option<Value> {
         let has_array = tag & (tag::HAS_ARRAY_FROM_0 | tag::HAS_ARRAY_FROM_1) != 0;
         let has_hash = tag & tag::HAS_HASH != 0;
@@ -74,18 +76,22 @@ impl Reader<'_> {
         Some(table_to_json(items, pairs))
     }
 
-    /// Reads an unsigned number: one byte below 0xe0, four more after 0xff, and otherwise 13 bits
-    /// that count from 0xe0.
+    /// Reads an unsigned number. Its first byte tells its form:
+    ///
+    /// ```text
+    /// 0x00 to 0xdf   the number itself
+    /// 0xe0 to 0xfe   its low 5 bits and the next byte are the number minus 0xe0
+    /// 0xff           the number is in the next four bytes
+    /// ```
     fn read_varint(&mut self) -> Option<u32> {
-        Some(match self.read_bytes()? {
-            [0xff] => u32::from_le_bytes(self.read_bytes()?),
-            [high @ 0xe0..=0xfe] => {
-                u32::from(u16::from_be_bytes([
-                    high & 0x1f,
-                    self.read_bytes::<1>()?[0],
-                ])) + 0xe0
+        let [first] = self.read_bytes::<1>()?;
+        Some(match first {
+            0x00..=0xdf => u32::from(first),
+            0xe0..=0xfe => {
+                let [second] = self.read_bytes::<1>()?;
+                u32::from(u16::from_be_bytes([first & 0x1f, second])) + 0xe0
             }
-            [small] => small.into(),
+            0xff => u32::from_le_bytes(self.read_bytes()?),
         })
     }
 

@@ -1,0 +1,131 @@
+//! Runs `kong prepare` in a temporary (*scratch*) prefix, to see what a reload would change.
+//!
+//! `text` is the kong.conf to render. `prepared` has the settings of the running Kong, from the
+//! `.kong_env` in its real prefix.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::conf::kong_env::{self, KongEnv};
+use crate::conf::rendered::NginxFiles;
+use crate::environment::Environment;
+use crate::installation::cli::Cli;
+use crate::scratch::Scratch;
+
+/// Renders a configuration with Kong's own command line, without changing the running Kong.
+#[derive(Clone, Copy, Debug)]
+pub struct Renderer<'a> {
+    pub cli: &'a Cli,
+    /// Prefix of the running Kong.
+    pub prefix: &'a Path,
+    /// Time limit for one command.
+    pub timeout: Duration,
+    /// The `nginx_*` keys that kctl itself writes to kong.conf. The comparison ignores them, and
+    /// [`crate::conf::overrides`] checks them instead.
+    pub managed_keys: &'a BTreeSet<String>,
+}
+
+impl Renderer<'_> {
+    /// Finds the settings that must be passed as variables, so that `text` renders like `prepared`.
+    /// Tries `guess` first. Returns their keys, and nginx's files as rendered with them.
+    pub(super) async fn find_variable_keys(
+        &self,
+        text: &[u8],
+        prepared: &KongEnv,
+        guess: BTreeSet<String>,
+    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
+        let (differences, files) = self
+            .render(text, &prepared.as_environment(&guess), prepared)
+            .await?;
+        if differences.is_empty() {
+            return Ok((guess, files));
+        }
+
+        // The guess was wrong. Each setting that differs without any variables must have come from
+        // a variable.
+        let keys = if guess.is_empty() {
+            // The run above had no variables.
+            differences
+        } else {
+            let (differences, _) = self.render(text, &Environment::new(), prepared).await?;
+            differences
+        };
+
+        // Confirm that passing these settings as variables removes all differences.
+        let (unexplained, files) = self
+            .render(text, &prepared.as_environment(&keys), prepared)
+            .await?;
+        if unexplained.is_empty() {
+            return Ok((keys, files));
+        }
+
+        let names = Vec::from_iter(unexplained).join(", ");
+        let message = format!(
+            "loading kong.conf would change other settings of the running Kong besides its \
+             plugins: {names}; reload Kong by hand once, or correct these settings"
+        );
+        Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message))
+    }
+
+    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the prepared
+    /// ones, and nginx's files.
+    pub async fn render(
+        &self,
+        text: &[u8],
+        environment: &Environment,
+        prepared: &KongEnv,
+    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
+        let prefix = self.prefix;
+        let scratch = self.prepare_in_scratch(text, environment).await?;
+        let scratch_prefix = scratch.prefix();
+
+        let real_prefix = prepared.get("prefix").map_or(prefix, Path::new);
+        let rendered = KongEnv::read(&scratch_prefix, &prepared.dialect)?;
+        let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
+        differences.retain(|key| !self.managed_keys.contains(key));
+
+        // The variable `LUA_PATH` leaves no trace in `.kong_env`, only in nginx's configuration.
+        // Ignore the entries that Kong's executable adds itself, which the scratch prefix has too.
+        let added_by_command =
+            kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
+        let mut from_variable = kong_env::extra_lua_path_entries(prefix, prepared.lua_path());
+        from_variable.retain(|entry| !added_by_command.contains(entry));
+        if !from_variable.is_empty() {
+            differences.insert("LUA_PATH (environment)".into());
+        }
+
+        // The directives of kctl's own lines may differ, with their old or their new value.
+        let mut files = NginxFiles::read(&scratch_prefix, real_prefix);
+        for key in self.managed_keys {
+            for value in [prepared.get(key), rendered.get(key)].into_iter().flatten() {
+                files.permit(key, value);
+            }
+        }
+        Ok((differences, files))
+    }
+
+    /// Runs `kong prepare` in a temporary prefix, which exists until the result is dropped.
+    async fn prepare_in_scratch(
+        &self,
+        text: &[u8],
+        environment: &Environment,
+    ) -> Result<Scratch, Failure> {
+        let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
+        let output = scratch
+            .run(self.cli, &["prepare"], text, environment, self.timeout)
+            .await?;
+        if !output.succeeded() {
+            // Show the real prefix in Kong's message, not the temporary one.
+            let message = output.failure_reason().replace(
+                &*scratch.prefix().to_string_lossy(),
+                &self.prefix.to_string_lossy(),
+            );
+            return Err(Failure::new(Code::CONF_REFUSED, message));
+        }
+        Ok(scratch)
+    }
+}

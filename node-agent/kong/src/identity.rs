@@ -37,7 +37,7 @@ pub enum Source {
     /// The running master.
     Master,
     /// The running master, whose memory kctl may not read. The variables are those of its unit.
-    ClosedMaster,
+    UnreadableMaster,
     /// The systemd unit that starts Kong.
     Unit,
     /// The last master that the agent saw.
@@ -88,7 +88,7 @@ impl Identity {
         let (source, variables) = match process::start_variables(pid) {
             Some(variables) => (Source::Master, variables),
             None => (
-                Source::ClosedMaster,
+                Source::UnreadableMaster,
                 unit_of(tree)
                     .map(|unit| unit.variables())
                     .unwrap_or_default(),
@@ -137,29 +137,33 @@ impl Identity {
     }
 
     /// The best guess at the environment of Kong's plugins. If the master's variables cannot be
-    /// read, this adds the variables of this process, unless that would reveal root's variables to
-    /// another user.
+    /// read, those of this process fill the gaps.
     pub fn likely_variables(&self) -> Variables {
-        if self.source == Source::Master || self.rights.drops_root() {
-            return self.variables.clone();
+        let kong_variables = self.variables.clone();
+        if self.source == Source::Master {
+            return kong_variables;
+        }
+        if self.rights.drops_root() {
+            // This process is root and Kong is not. Kong's user must not see root's variables.
+            return kong_variables;
         }
 
-        let kong_variables = self.variables.clone().into_iter();
         let own_variables = process::utf8_variables(std::env::vars_os());
         if self.source == Source::LastMaster {
-            // The recorded values may be out of date. Kong's start script may be running this
-            // process, so its values win.
-            kong_variables.chain(own_variables).collect()
+            // The recorded values may be out of date. This process's values override them, because
+            // it may have inherited them from the script that is about to start Kong.
+            kong_variables.into_iter().chain(own_variables).collect()
         } else {
+            // Kong's values override those of this process.
             own_variables.chain(kong_variables).collect()
         }
     }
 
     /// Filters this process's `variables` for a command that runs as Kong's user, who can then read
-    /// them. If this process is root and Kong is not, only those remain that Kong has too. Under
-    /// `kctl node-agent run`, both have the same variables anyway.
+    /// them. If this process is root and Kong is not, only those remain that Kong has too.
     pub fn without_root_variables(&self, variables: &Variables) -> Variables {
         let mut variables = variables.clone();
+        // A supervised agent (`kctl node-agent run`) has Kong's environment, so it hides nothing.
         if self.rights.drops_root() && !supervised::is_supervised() {
             variables.retain(|name, value| self.variables.get(name) == Some(value));
         }
@@ -174,14 +178,12 @@ impl Identity {
             return self.rights.clone();
         }
         let mut names = directive.unwrap_or("kong").split_whitespace();
-        match names.next().and_then(Rights::of_account) {
-            Some(account) => Rights {
-                group: names.next().and_then(find_group).unwrap_or(account.group),
-                ..account
-            },
+        let Some(account) = names.next().and_then(Rights::of_account) else {
             // `nobody` is nginx's own default.
-            None => Rights::of_account("nobody").unwrap_or_else(|| self.rights.clone()),
-        }
+            return Rights::of_account("nobody").unwrap_or_else(|| self.rights.clone());
+        };
+        let group = names.next().and_then(find_group).unwrap_or(account.group);
+        Rights { group, ..account }
     }
 
     /// A note for error messages, if Kong's user is only a guess.
@@ -202,15 +204,19 @@ fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> O
     if let Some(unit) = recorded_name.and_then(Unit::named) {
         return Some(unit);
     }
-    // The packaged unit exists even if another supervisor starts Kong, perhaps as another user. So
-    // it wins over the record of the last master only if systemd uses it.
+
     let no_running_master = None;
     let packaged = Unit::of(prefix, no_running_master)?;
-    (last_master.is_none() || packaged.is_in_use()).then_some(packaged)
+    if last_master.is_some() && !packaged.is_in_use() {
+        // Kong's package installs its unit even if something else starts Kong, perhaps as another
+        // user. The record of the last master is better evidence than a disabled unit.
+        return None;
+    }
+    Some(packaged)
 }
 
-/// The unit of the master, unless it is another user's. A deployment's unit may start Kong through
-/// `su`.
+/// The systemd unit that contains the master, if both have the same user. A unit that runs
+/// `su kong -c "kong start"` as root, for example, does not describe Kong's identity.
 fn unit_of(tree: &ProcessTree) -> Option<Unit> {
     Unit::of_process(tree.master.pid).filter(|unit| {
         unit.rights()
@@ -224,13 +230,16 @@ impl KongPaths<'_> {
             .filter(|last| process::is_same_path(&last.prefix, self.prefix))
     }
 
-    /// Finds the user and group of a file of Kong that is not the agent's. That owner can
-    /// control what Kong's commands execute, so the commands must not run as root.
+    /// Returns the uid and gid of the first of Kong's files that the agent's user does not own.
+    ///
+    /// An agent that is root also checks the prefix, kong.conf and the executable. Their owner
+    /// controls what Kong's commands execute, so these commands must not run as root.
     fn find_other_owner(&self) -> Option<(u32, u32)> {
-        let own = rustix::process::geteuid();
-        let prepared = self.prefix.join(".kong_env");
-        let mut paths = vec![prepared.as_path()];
-        if own.is_root() {
+        let agent_user = rustix::process::geteuid();
+        // This file belongs to the user who has prepared the prefix.
+        let kong_env = self.prefix.join(".kong_env");
+        let mut paths = vec![kong_env.as_path()];
+        if agent_user.is_root() {
             paths.extend([self.prefix, self.conf, self.bin]);
             paths.extend([self.conf, self.bin].into_iter().filter_map(Path::parent));
         }
@@ -241,7 +250,7 @@ impl KongPaths<'_> {
         files
             .flatten()
             .map(|file| (file.uid(), file.gid()))
-            .find(|(user, _)| *user != own.as_raw())
+            .find(|(user, _)| *user != agent_user.as_raw())
     }
 
     /// Saves the identity of the running master, unless the record already has it.
@@ -254,12 +263,11 @@ impl KongPaths<'_> {
                 .filter(|unit| unit.main_pid() == Some(tree.master.pid))
                 .and_then(|unit| unit.name()),
         };
-        if self.last_master().as_ref() != Some(&last)
-            && let Err(error) = write_private(
-                &self.state_dir.join(LAST_MASTER),
-                &serde_json::to_vec(&last).unwrap_or_default(),
-            )
-        {
+        if self.last_master().as_ref() == Some(&last) {
+            return;
+        }
+        let json = serde_json::to_vec(&last).unwrap_or_default();
+        if let Err(error) = write_private(&self.state_dir.join(LAST_MASTER), &json) {
             tracing::warn!(%error, "cannot record the user of Kong's master");
         }
     }

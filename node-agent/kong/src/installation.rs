@@ -15,7 +15,7 @@ mod modules;
 pub mod resolve;
 mod rocks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
@@ -25,7 +25,7 @@ use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_host::guarded;
-use kctl_shared::spec::KongLibraries;
+use kctl_shared::spec::{KongLibraries, KongRocks};
 use rustix::fs::Access;
 
 use crate::conf::kong_env::changed_at;
@@ -53,26 +53,25 @@ pub struct Installation {
 impl Installation {
     /// Follows the scripts from `bin` on, and looks for a tree above every path that they name.
     pub fn of(bin: &Path) -> Self {
-        // `executables` is also the work queue: it grows while the scripts are read.
         let mut executables = vec![bin.to_owned()];
+        let mut to_read = VecDeque::from([bin.to_owned()]);
         // Paths that may be inside Kong's tree.
-        let mut places = Vec::new();
-        let mut next = 0;
-        while let Some(file) = executables.get(next).cloned() {
+        let mut clues = Vec::new();
+        while let Some(file) = to_read.pop_front() {
             let script_paths = paths_in_script(&file);
             for path in script_paths.iter().filter(|path| is_executable(path)) {
                 if !executables.contains(path) && executables.len() < MAX_EXECUTABLES {
                     executables.push(path.clone());
+                    to_read.push_back(path.clone());
                 }
             }
             // If the executable is a link, the tree may be above its target or above the link.
-            places.extend(fs::canonicalize(&file));
-            places.push(file);
-            places.extend(script_paths);
-            next += 1;
+            clues.extend(fs::canonicalize(&file));
+            clues.push(file);
+            clues.extend(script_paths);
         }
 
-        let trees = find_trees_above(&places);
+        let trees = find_trees_above(&clues);
         Self { executables, trees }
     }
 
@@ -95,8 +94,8 @@ impl Installation {
         stamp(self.manifests())
     }
 
-    /// The rocks and modules that this Kong ships. It finds its modules by the templates of
-    /// `search_path`.
+    /// The rocks and modules that came with this Kong, without those that users added later.
+    /// `search_path` has the entries of Kong's Lua path, such as `/usr/local/share/lua/5.1/?.lua`.
     pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> KongLibraries {
         let roots = modules::roots(search_path);
         let manifests = self.read_manifests(&roots);
@@ -105,15 +104,7 @@ impl Installation {
             .find_map(|manifest| manifest.shipped(dialect))
             .unwrap_or_default();
 
-        // A module comes with Kong if the rock that installed it does.
-        // If several trees have a module, the most likely tree decides.
-        let mut is_shipped_by_module = BTreeMap::new();
-        for (module, rock) in manifests.iter().flat_map(|manifest| &manifest.owners) {
-            is_shipped_by_module
-                .entry(module.as_str())
-                .or_insert(rocks.contains_key(rock));
-        }
-
+        let is_shipped_by_module = classify_rock_modules(&manifests, &rocks);
         let modules_by_root: Vec<_> = roots.iter().map(|root| modules::list(root)).collect();
         KongLibraries {
             modules: modules::select_shipped(&modules_by_root, &is_shipped_by_module, dialect),
@@ -152,6 +143,21 @@ impl Installation {
     }
 }
 
+/// Tells for each module in `manifests` whether the rock that installed it is in `shipped_rocks`.
+/// If several manifests have a module, the first one decides.
+fn classify_rock_modules<'a>(
+    manifests: &'a [Manifest],
+    shipped_rocks: &KongRocks,
+) -> BTreeMap<&'a str, bool> {
+    let mut is_shipped_by_module = BTreeMap::new();
+    for (module, rock) in manifests.iter().flat_map(|manifest| &manifest.owners) {
+        is_shipped_by_module
+            .entry(module.as_str())
+            .or_insert(shipped_rocks.contains_key(rock));
+    }
+    is_shipped_by_module
+}
+
 /// The LuaRocks trees that contain one of `places`, in that order and without duplicates.
 fn find_trees_above(places: &[PathBuf]) -> Vec<PathBuf> {
     let mut trees: Vec<PathBuf> = Vec::new();
@@ -188,7 +194,9 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
     hasher.finish()
 }
 
-/// The absolute paths in a script, and the system's tree; none for another kind of file.
+/// The absolute paths that a script names, such as `/opt/bin/kong` in `exec /opt/bin/kong "$@"`.
+/// [`SYSTEM_TREE`] comes last, because a script can use it without naming it. Empty if `file` is no
+/// script.
 fn paths_in_script(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
     // An unreadable file leaves `head` empty, and so counts as no script.
@@ -277,7 +285,7 @@ mod tests {
             ("lua-fs", "1.8.0-1"),
             ("penlight", "1.13.1-1"),
         ];
-        let shipped: kctl_shared::spec::KongRocks = shipped
+        let shipped: KongRocks = shipped
             .map(|(name, version)| (name.into(), version.into()))
             .into();
         for bin in ["tree/bin/kong", "link", "outer"] {

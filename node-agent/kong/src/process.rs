@@ -39,6 +39,8 @@ const DRAINING_TITLE: &str = "nginx: worker process is shutting down";
 const ZOMBIE: char = 'Z';
 /// The state of a process that waits for an event.
 const SLEEPING: char = 'S';
+/// The states of a process that a signal or a tracer has stopped.
+const STOPPED: [char; 2] = ['T', 't'];
 const MAX_SHOWN_TITLE_CHARS: usize = 80;
 
 /// Identifies a process for good: the system reuses pids, but not a pid with its start time.
@@ -80,7 +82,7 @@ impl ProcessTree {
                 started: stat.starttime,
             },
             rights,
-            stopped: matches!(stat.state, 'T' | 't'),
+            stopped: STOPPED.contains(&stat.state),
             workers: Vec::new(),
             starting: 0,
         };
@@ -155,7 +157,8 @@ pub fn kill_hung(worker: ProcessId) {
     signal(worker.pid, Signal::KILL);
 }
 
-/// Whether the process has work that it has not finished. A stopped one may have.
+/// Whether the process exists and is not idle, that is, not waiting for an event. A stopped process
+/// counts as busy, because it may have been stopped in the middle of its work.
 pub fn is_busy(process: ProcessId) -> bool {
     Process::new(process.pid)
         .and_then(|process| process.stat())
@@ -176,31 +179,38 @@ pub fn private_memory(pid: i32) -> Option<u64> {
     Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
 }
 
-/// Whether the process has a listening TCP socket. Also true if its sockets cannot be read, as for
-/// the process of another user.
+/// Whether the process has a listening TCP socket, or that cannot be ruled out.
 fn may_be_listening(pid: i32) -> bool {
     let Ok(process) = Process::new(pid) else {
         return true;
     };
-    let Ok(descriptors) = process.fd() else {
+    let open_files = list_open_files(&process);
+    if open_files.is_empty() {
+        // The process hides its files or is exiting. Neither proves a graceful shutdown.
         return true;
-    };
-    let open_files: Vec<FDTarget> = descriptors
-        .filter_map(|descriptor| Some(descriptor.ok()?.target))
-        .collect();
+    }
+    let listeners = list_listening_inodes(&process);
+    open_files
+        .iter()
+        .any(|file| matches!(file, FDTarget::Socket(inode) if listeners.contains(inode)))
+}
+
+/// Empty if the agent may not see them, as for the process of another user.
+fn list_open_files(process: &Process) -> Vec<FDTarget> {
+    let descriptors = process.fd().into_iter().flatten().flatten();
+    descriptors.map(|descriptor| descriptor.target).collect()
+}
+
+/// The inodes of all listening TCP sockets in the network namespace of `process`.
+fn list_listening_inodes(process: &Process) -> Vec<u64> {
     let sockets = [process.tcp(), process.tcp6()]
         .into_iter()
         .flatten()
         .flatten();
-    let listening: Vec<u64> = sockets
+    sockets
         .filter(|socket| socket.state == TcpState::Listen)
         .map(|socket| socket.inode)
-        .collect();
-    // Any exiting process has no descriptors, so an empty list does not show a graceful shutdown.
-    open_files.is_empty()
-        || open_files
-            .iter()
-            .any(|file| matches!(file, FDTarget::Socket(inode) if listening.contains(inode)))
+        .collect()
 }
 
 fn all_processes() -> impl Iterator<Item = Process> {
@@ -216,7 +226,7 @@ fn title(process: &Process) -> String {
 
 /// The pid file of a prefix and the number in it.
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
-    // Before 0.9 it lies in the directory itself.
+    // Before Kong 0.9, the file is directly in the prefix.
     let files = ["pids/nginx.pid", "nginx.pid"].map(|name| prefix.join(name));
     let (text, path) = files
         .into_iter()
@@ -256,9 +266,9 @@ pub fn prefixes() -> BTreeSet<PathBuf> {
 
 /// Reads the prefix from `nginx: master process <binary> -p <prefix> -c nginx.conf`.
 fn prefix_in(title: &str) -> Option<PathBuf> {
-    let mut words = title.strip_prefix(MASTER_TITLE)?.split_whitespace();
-    words.find(|word| *word == "-p")?;
-    words.next().map(PathBuf::from)
+    let words = title.strip_prefix(MASTER_TITLE)?.split_whitespace();
+    let mut from_option = words.skip_while(|word| *word != "-p");
+    from_option.nth(1).map(PathBuf::from)
 }
 
 /// The rights of `process`, if it is the master of `prefix`.
@@ -268,12 +278,15 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
         return None;
     }
     let stat = process.stat().ok()?;
-    // A freshly forked worker still has the title of its parent, the master.
-    if stat.state == ZOMBIE
-        || Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title)
-    {
+    if stat.state == ZOMBIE {
         return None;
     }
+    // A freshly forked worker still has the title of its parent, the master.
+    let is_new_worker = Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title);
+    if is_new_worker {
+        return None;
+    }
+    // Any process can choose this title, so also check that it has access to this very directory.
     master::verify(process, prefix)
 }
 

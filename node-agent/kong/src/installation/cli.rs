@@ -1,5 +1,8 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
 //! output. Leaves no processes behind.
+//!
+//! In a container, `kctl node-agent run` starts both Kong and the agent. Such an agent is
+//! *supervised*: its own environment and working directory are also Kong's.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -99,10 +102,9 @@ impl Cli {
     /// A command line without a template or limits, which is enough if no prefix is touched.
     pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
         let mut variables = identity.variables.clone();
-        // Keep what plugins may read, but none of Kong's settings.
+        // Keep what plugins may read, but no `KONG_*` variable, which would override kong.conf.
         variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));
-        // Under `kctl node-agent run`, Kong's settings are in the environment, so add them after
-        // all.
+        // A supervised agent passes on Kong's whole environment. For others, this adds nothing.
         variables.extend(supervised::environment());
         Self {
             bin: bin.to_owned(),
@@ -177,15 +179,9 @@ impl Cli {
             command.arg(TEMPLATE_OPTION).arg(path);
         }
 
-        // `Deferred`: the command itself may still write files. It only passes the limit on to the
-        // Kong that it starts.
-        let spawned = match &self.seal {
-            Some(seal) => seal
-                .spawn(command, FileLimit::Deferred)
-                .map(|process| (process.child, process.group)),
-            None => ProcessGroup::spawn(&mut command),
-        };
-        let (child, group) = spawned.map_err(|error| self.spawn_failure(&error))?;
+        let (child, group) = self
+            .spawn(command)
+            .map_err(|error| self.spawn_failure(&error))?;
         if self.has_low_priority {
             group.lower_priority();
         }
@@ -207,27 +203,38 @@ impl Cli {
         }
     }
 
+    /// Starts `command` in a process group of its own. Dropping that group kills its processes.
+    fn spawn(&self, mut command: Command) -> io::Result<(Child, ProcessGroup)> {
+        let Some(seal) = &self.seal else {
+            return ProcessGroup::spawn(&mut command);
+        };
+        // Kong's command line has to write to /tmp. So the ban on writing files is deferred, and
+        // applies only to the nginx that the command starts.
+        let process = seal.spawn(command, FileLimit::Deferred)?;
+        Ok((process.child, process.group))
+    }
+
     /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which
     /// `kong prepare` ends.
     pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
-        let test = async {
-            let mut command = self
-                .command(&tree.executable()?, default_directory())
-                .ok()?;
-            command
-                .arg0("nginx")
-                .args(["-t", "-c", "nginx.conf", "-p"])
-                .arg(prefix);
+        match tokio::time::timeout(limit, self.run_nginx_test(tree, prefix)).await {
+            Ok(Some(output)) => output.succeeded(),
+            Ok(None) | Err(_) => false,
+        }
+    }
+
+    /// Runs `nginx -t` with the executable of the running master; `None` if it cannot be run.
+    async fn run_nginx_test(&self, tree: &ProcessTree, prefix: &Path) -> Option<CommandOutput> {
+        let nginx = tree.executable()?;
+        let mut command = self.command(&nginx, default_directory()).ok()?;
+        command
+            .arg0("nginx")
+            .args(["-t", "-c", "nginx.conf", "-p"])
+            .arg(prefix)
             // With this variable, the test does not initialize Kong.
-            let (child, _group) =
-                ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
-            wait(child).await.ok()
-        };
-        tokio::time::timeout(limit, test)
-            .await
-            .ok()
-            .flatten()
-            .is_some_and(|output| output.succeeded())
+            .env("KONG_NGINX_CONF_CHECK", "true");
+        let (child, _group) = ProcessGroup::spawn(&mut command).ok()?;
+        wait(child).await.ok()
     }
 
     /// `program` with the user, limits and variables of Kong's commands.

@@ -5,7 +5,7 @@
 //! prints both and ends the command.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +45,7 @@ impl Distribution {
         dialect: &Dialect,
         timeout: Duration,
     ) -> Option<Self> {
+        // Other versions lack `kong config parse`.
         if dialect.preflight_support != PreflightSupport::ParseAndBoot {
             return None;
         }
@@ -66,30 +67,18 @@ async fn run_query_plugin(
     prefix: &Path,
     timeout: Duration,
 ) -> Result<Distribution, Failure> {
+    // A temporary prefix, so that the command leaves the node's own unchanged.
     let scratch = Scratch::new(prefix, cli)?;
-    // Depending on its version, Kong loads the schema or the handler first.
-    let schema = scratch.write(
-        &format!("kong/plugins/{PLUGIN}/schema.lua"),
-        QUERY_SCRIPT.as_bytes(),
-    )?;
-    scratch.write(
-        &format!("kong/plugins/{PLUGIN}/handler.lua"),
-        QUERY_SCRIPT.as_bytes(),
-    )?;
-    // The entry of the Lua path that finds these two files, which lie beside the prefix.
-    let plugin_template = scratch
-        .prefix()
-        .with_file_name("?.lua")
-        .to_string_lossy()
-        .into_owned();
-    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {plugin_template}\n");
+    let plugin = write_query_plugin(&scratch)?;
+    let lua_path = plugin.lua_path_entry;
+    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {lua_path}\n");
 
     // The node's `KONG_*` variables would override `conf`. Only Kong Enterprise's licence stays.
     let mut cli = cli.clone();
     cli.variables
         .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
     // Any existing file will do, because the plugin ends the command before Kong parses it.
-    let command = ["config", "parse", &*schema.to_string_lossy()];
+    let command = ["config", "parse", &*plugin.schema_file.to_string_lossy()];
     let output = scratch
         .run(
             &cli,
@@ -102,10 +91,31 @@ async fn run_query_plugin(
 
     let bundled = parse_list(&output, "bundled=", ',')?;
     let mut search_path = parse_list(&output, "path=", ';')?;
-    search_path.retain(|template| *template != plugin_template);
+    search_path.retain(|template| *template != lua_path);
     Ok(Distribution {
         bundled: Arc::new(BTreeSet::from_iter(bundled)),
         search_path,
+    })
+}
+
+struct QueryPlugin {
+    schema_file: PathBuf,
+    /// The entry of `lua_package_path` with which Kong finds the plugin.
+    lua_path_entry: String,
+}
+
+/// Writes [`QUERY_SCRIPT`] as both the schema and the handler of a plugin, because it depends on
+/// Kong's version which one is loaded first.
+fn write_query_plugin(scratch: &Scratch) -> Result<QueryPlugin, Failure> {
+    let script = QUERY_SCRIPT.as_bytes();
+    let schema_file = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), script)?;
+    scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), script)?;
+
+    // `Scratch::write` puts its files into the parent directory of the temporary prefix.
+    let entry = scratch.prefix().with_file_name("?.lua");
+    Ok(QueryPlugin {
+        schema_file,
+        lua_path_entry: entry.to_string_lossy().into_owned(),
     })
 }
 

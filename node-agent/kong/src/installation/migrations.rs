@@ -55,7 +55,12 @@ impl DueMigrations {
     }
 }
 
-/// Reads the lines `SUBSYSTEM: NAMES` below a heading.
+/// Reads the lines `SUBSYSTEM: NAMES` below a heading, such as:
+///
+/// ```text
+/// New migrations available:
+///   my-auth: 000_base
+/// ```
 fn parse_section(text: &str, heading: &str) -> Names {
     text.lines()
         .skip_while(|line| !line.to_lowercase().starts_with(heading))
@@ -104,8 +109,10 @@ pub struct Migrations<'a> {
 
 impl Migrations<'_> {
     /// Runs the new migrations of the planned plugins. Kong lets only one node do this at a time;
-    /// the others wait for it. Calls `record_unfinished` first if [`Self::finish`] may have work
-    /// afterwards.
+    /// the others wait for it.
+    ///
+    /// `record_unfinished` lets the caller note that [`Self::finish`] has to follow. It is called
+    /// before `kong migrations up`, and also if a planned migration is pending already.
     ///
     /// # Errors
     /// `MIGRATIONS_NOT_OURS`, `MIGRATIONS_UNFINISHED`, `MIGRATIONS_FAILED`, `DATABASE_UNREACHABLE`.
@@ -114,44 +121,49 @@ impl Migrations<'_> {
         record_unfinished: impl Fn() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(self.limit);
-        let is_planned = |name: &String| self.planned.contains(name);
-        // `up` may return while another node still migrates, so repeat until the list shows nothing
-        // new.
+        // `kong migrations up` may return while another node still migrates, so repeat until the
+        // list shows nothing new.
         loop {
             let due = self.list().await?;
-            if let Some(others) = describe(&due.new, |name| !is_planned(name)) {
-                return Err(foreign_migrations_failure(&others, "up"));
-            }
-            let pending = describe(&due.pending, is_planned);
-            let Some(new) = describe(&due.new, is_planned) else {
-                // Nothing new is left, whether this node or another one has run it.
-                if pending.is_some() {
+            if !due.has_new() {
+                if self.has_planned(&due.pending) {
                     record_unfinished()?;
                 }
                 return Ok(());
-            };
-
-            self.ensure_kong_is_migrated(&due)?;
-            if let Some(pending) = pending {
-                let message = format!(
-                    "Kong cannot run {new} before {pending} is finished; \
-                     kctl finishes that once every node of the group runs a release that has it, \
-                     so complete that rollout first"
-                );
-                return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
             }
 
+            self.ensure_up_can_run(&due)?;
             record_unfinished()?;
             let output = self.run("up", &self.environment_for_planned()).await?;
-            // Kong rejects `up` with this message if another node has run it since `list`.
-            let has_run_elsewhere = output
-                .error_message()
-                .contains(phrases::HAS_PENDING_MIGRATIONS);
-            let has_run = output.succeeded() || has_run_elsewhere;
-            if !has_run || poller.pause().await == Err(TimedOut) {
+            if has_up_failed(&output) || poller.pause().await == Err(TimedOut) {
                 return Err(command_failure(&output));
             }
         }
+    }
+
+    fn has_planned(&self, names: &Names) -> bool {
+        names.keys().any(|name| self.planned.contains(name))
+    }
+
+    /// Fails if other migrations have to run before the new ones of the planned plugins.
+    fn ensure_up_can_run(&self, due: &DueMigrations) -> Result<(), Failure> {
+        let is_planned = |name: &String| self.planned.contains(name);
+        if let Some(unplanned) = describe(&due.new, |name| !is_planned(name)) {
+            return Err(foreign_migrations_failure(&unplanned, "up"));
+        }
+        self.ensure_kong_is_migrated(due)?;
+
+        if let Some(new) = describe(&due.new, is_planned)
+            && let Some(pending) = describe(&due.pending, is_planned)
+        {
+            let message = format!(
+                "Kong cannot run {new} before {pending} is finished; \
+                 kctl finishes that once every node of the group runs a release that has it, \
+                 so complete that rollout first"
+            );
+            return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
+        }
+        Ok(())
     }
 
     /// Runs the second part of the planned plugins' migrations. Returns `false` while another node
@@ -161,7 +173,7 @@ impl Migrations<'_> {
     /// As [`Self::up`].
     pub async fn finish(&self) -> Result<bool, Failure> {
         let due = self.list().await?;
-        if !due.pending.keys().any(|name| self.planned.contains(name)) {
+        if !self.has_planned(&due.pending) {
             return Ok(true);
         }
 
@@ -220,6 +232,14 @@ impl Migrations<'_> {
             )
             .await
     }
+}
+
+/// Kong also rejects `up` if another node has just run it, which is no failure.
+fn has_up_failed(output: &CommandOutput) -> bool {
+    let has_run_elsewhere = output
+        .error_message()
+        .contains(phrases::HAS_PENDING_MIGRATIONS);
+    !output.succeeded() && !has_run_elsewhere
 }
 
 fn foreign_migrations_failure(names: &str, verb: &str) -> Failure {

@@ -100,35 +100,60 @@ fn select_in_root(
     rock_modules: &BTreeMap<&str, bool>,
     dialect: &Dialect,
 ) -> Vec<String> {
-    // kctl's built-in knowledge of what this version of Kong ships.
-    let known_kong = KnownKong::of_line(dialect.version.major_minor());
     let custom_plugins: BTreeSet<&str> = modules
         .iter()
         .filter_map(|module| plugin_of(module))
         .filter(|plugin| !dialect.bundles(plugin) && modules.contains(&handler_of(plugin)))
         .collect();
-    // A module without a rock counts as Kong's, unless a plugin was copied here by hand. People who
-    // do that copy libraries too.
     let has_hand_copied_plugin = custom_plugins
         .iter()
         .any(|plugin| !rock_modules.contains_key(handler_of(plugin).as_str()));
+    let evidence = Evidence {
+        dialect,
+        known_kong: KnownKong::of_line(dialect.version.major_minor()),
+        rock_modules,
+        custom_plugins,
+        has_hand_copied_plugin,
+    };
+    modules
+        .iter()
+        .filter(|module| evidence.is_shipped(module))
+        .cloned()
+        .collect()
+}
 
-    let mut shipped = Vec::new();
-    for module in modules {
-        let is_shipped = match plugin_of(module) {
-            Some(plugin) if dialect.bundles(plugin) => true,
-            Some(plugin) if custom_plugins.contains(plugin) => false,
-            _ if known_kong.has_module(module) => true,
-            _ => match rock_modules.get(module.as_str()) {
-                Some(is_rock_shipped) => *is_rock_shipped,
-                None => !has_hand_copied_plugin,
-            },
-        };
-        if is_shipped {
-            shipped.push(module.clone());
+/// What shows where the modules of one root come from.
+struct Evidence<'a> {
+    dialect: &'a Dialect,
+    /// kctl's built-in list of the modules in this version of Kong.
+    known_kong: KnownKong,
+    rock_modules: &'a BTreeMap<&'a str, bool>,
+    /// The plugins in this root that Kong does not bundle.
+    custom_plugins: BTreeSet<&'a str>,
+    /// One of them belongs to no rock.
+    has_hand_copied_plugin: bool,
+}
+
+impl Evidence<'_> {
+    fn is_shipped(&self, module: &str) -> bool {
+        if let Some(plugin) = plugin_of(module) {
+            if self.dialect.bundles(plugin) {
+                return true;
+            }
+            if self.custom_plugins.contains(plugin) {
+                return false;
+            }
         }
+        if self.known_kong.has_module(module) {
+            return true;
+        }
+        if let Some(is_rock_shipped) = self.rock_modules.get(module) {
+            return *is_rock_shipped;
+        }
+        // Nothing tells where this module comes from. Assume that it is Kong's, unless users have
+        // copied a plugin into this root: then they may have copied libraries too.
+        !self.has_hand_copied_plugin
     }
-    shipped
 }
 
 fn handler_of(plugin: &str) -> String {

@@ -14,13 +14,11 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::guarded;
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use crate::environment::Environment;
-
-/// Both must exist, in the same directory.
-const REQUIRED_MODULES: [&str; 2] = ["handler", "schema"];
 
 /// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by
 /// default.
@@ -87,24 +85,45 @@ pub fn with_absolute_lua_path(
     directory: &Path,
 ) -> Environment {
     let mut environment = environment.clone();
-    // Only a kong.conf that parses has a Lua path for the variable to override.
-    let (Grammar::Conf(style), Ok(conf)) = (grammar, NodeConf::parse(conf, grammar)) else {
+    // The test runs in `/` by default, so it then finds the same files anyway.
+    if directory == Path::new("/") {
         return environment;
-    };
-    let configured = environment
-        .get(LUA_PATH)
-        .cloned()
-        .or_else(|| conf.get("lua_package_path"));
-    let path = configured
-        .filter(|path| !path.is_empty())
-        .unwrap_or_else(|| style.lua_path.to_owned());
-    let is_relative = |entry: &str| !entry.is_empty() && !entry.starts_with('/');
-    // A reference to a vault looks like a relative entry, but is no path.
-    let has_relative_entry = !path.contains("{vault://") && path.split(';').any(is_relative);
-    if has_relative_entry && directory != Path::new("/") {
-        environment.insert(LUA_PATH.to_owned(), absolute(&path, directory));
+    }
+    if let Some(lua_path) = find_effective_lua_path(&environment, conf, grammar)
+        && has_relative_entry(&lua_path)
+    {
+        environment.insert(LUA_PATH.to_owned(), absolute(&lua_path, directory));
     }
     environment
+}
+
+/// The `lua_package_path` that Kong uses: from the variable, else from `conf`, else its default.
+/// `None` if `conf` does not parse, or if this Kong's configuration is no kong.conf.
+fn find_effective_lua_path(
+    environment: &Environment,
+    conf: &[u8],
+    grammar: Grammar,
+) -> Option<String> {
+    let Grammar::Conf(style) = grammar else {
+        return None;
+    };
+    let default_path = style.lua_path;
+    let conf = NodeConf::parse(conf, grammar).ok()?;
+    let from_variable = environment.get(LUA_PATH).cloned();
+    match from_variable.or_else(|| conf.get("lua_package_path")) {
+        Some(path) if !path.is_empty() => Some(path),
+        _ => Some(default_path.to_owned()),
+    }
+}
+
+fn has_relative_entry(lua_path: &str) -> bool {
+    // A reference to a vault looks like a relative entry, but is no path.
+    if lua_path.contains("{vault://") {
+        return false;
+    }
+    lua_path
+        .split(';')
+        .any(|entry| !entry.is_empty() && !entry.starts_with('/'))
 }
 
 /// Proves that Lua finds `plugin` in `link_dir`, that its files are `release`, and that `worker`
@@ -121,31 +140,22 @@ pub fn check_plugin_files(
     worker: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
     let directory = find_plugin_directory(lua_path, working_dir, link_dir, plugin)?;
-    // Only a link directory has extras, so without one `root` is never used for a file.
+    let extras = match link_dir {
+        Some(link_dir) => extras_of(link_dir, plugin),
+        None => Vec::new(),
+    };
+    // The paths of the extras are relative to this directory. Without extras, any will do.
     let root = link_dir.unwrap_or(Path::new("/"));
-    let extras = link_dir
-        .map(|dir| extras_of(dir, plugin))
-        .unwrap_or_default();
-    // The other extras are compiled libraries, which Lua does not look for on this path.
+    // Compiled libraries are not looked up on `lua_path`, so check only the extras in Lua.
     for extra in extras.iter().filter(|extra| extra.ends_with(".lua")) {
         check_extra_is_found(lua_path, working_dir, root, plugin, extra)?;
     }
 
-    let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
-        Failure::new(
-            Code::FILES_CHANGED,
-            format!("{} cannot be hashed: {e}", directory.display()),
-        )
+    let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|error| {
+        let message = format!("{} cannot be hashed: {error}", directory.display());
+        Failure::new(Code::FILES_CHANGED, message)
     })?;
-    if digest != release.digest {
-        let message = format!(
-            "the files in {} have the digest {digest}, not that of release {} ({})",
-            directory.display(),
-            release.version,
-            release.digest
-        );
-        return Err(Failure::new(Code::FILES_CHANGED, message));
-    }
+    check_digest(&directory, digest, release)?;
 
     let Some(worker) = worker else { return Ok(()) };
     for file in &files {
@@ -156,6 +166,19 @@ pub fn check_plugin_files(
         .try_for_each(|extra| check_readable(&root.join(extra), worker))
 }
 
+fn check_digest(directory: &Path, digest: Digest, release: &ReleaseRef) -> Result<(), Failure> {
+    if digest == release.digest {
+        return Ok(());
+    }
+    let message = format!(
+        "the files in {} have the digest {digest}, not that of release {} ({})",
+        directory.display(),
+        release.version,
+        release.digest
+    );
+    Err(Failure::new(Code::FILES_CHANGED, message))
+}
+
 /// The directory from which Lua loads both the handler and the schema. It must be in `link_dir`, if
 /// given.
 fn find_plugin_directory(
@@ -164,29 +187,37 @@ fn find_plugin_directory(
     link_dir: Option<&Path>,
     plugin: &PluginName,
 ) -> Result<PathBuf, Failure> {
-    // Without `link_dir`, the handler's directory becomes the one in which the schema must be.
-    let mut directory = link_dir.map(|dir| dir.join("kong/plugins").join(plugin.as_str()));
-    for part in REQUIRED_MODULES {
-        let module = format!("kong.plugins.{plugin}.{part}");
-        let Some(file) = resolve(lua_path, working_dir, &module) else {
-            let message = format!("no file for {module} on lua_package_path {lua_path}");
-            return Err(Failure::new(Code::FILES_MISSING, message));
-        };
+    let handler = format!("kong.plugins.{plugin}.handler");
+    let schema = format!("kong.plugins.{plugin}.schema");
+    let linked_dir = link_dir.map(|dir| dir.join("kong/plugins").join(plugin.as_str()));
+    let handler_dir = find_module_directory(lua_path, working_dir, &handler, linked_dir.as_deref())?;
+    find_module_directory(lua_path, working_dir, &schema, Some(&handler_dir))
+}
 
-        let actual = file.parent().unwrap_or(Path::new("/"));
-        if let Some(expected) = &directory
-            && expected != actual
-        {
-            let message = format!(
-                "Lua loads {module} from {} instead of {}; remove that copy",
-                file.display(),
-                expected.display()
-            );
-            return Err(Failure::new(Code::FILES_SHADOWED, message));
-        }
-        directory = Some(actual.to_owned());
+/// The directory from which Lua loads `module`. It must be `expected`, if given.
+fn find_module_directory(
+    lua_path: &str,
+    working_dir: &Path,
+    module: &str,
+    expected: Option<&Path>,
+) -> Result<PathBuf, Failure> {
+    let Some(file) = resolve(lua_path, working_dir, module) else {
+        let message = format!("no file for {module} on lua_package_path {lua_path}");
+        return Err(Failure::new(Code::FILES_MISSING, message));
+    };
+
+    let actual = file.parent().unwrap_or(Path::new("/"));
+    if let Some(expected) = expected
+        && expected != actual
+    {
+        let message = format!(
+            "Lua loads {module} from {} instead of {}; remove that copy",
+            file.display(),
+            expected.display()
+        );
+        return Err(Failure::new(Code::FILES_SHADOWED, message));
     }
-    Ok(directory.unwrap_or_default())
+    Ok(actual.to_owned())
 }
 
 /// Checks that Lua loads the file `extra` from `root`, and not another copy of that module.
@@ -225,13 +256,13 @@ pub fn plugin_changed_at(
         &format!("kong.plugins.{plugin}.handler"),
     )?;
     let directory = handler.parent()?;
-    let steps = directory
+    let files_ctime = newest_ctime(&fs::canonicalize(directory).ok()?);
+    let link_ctimes = directory
         .ancestors()
-        .filter_map(|step| fs::symlink_metadata(step).ok());
-    let links = steps
+        .filter_map(|ancestor| fs::symlink_metadata(ancestor).ok())
         .filter(fs::Metadata::is_symlink)
         .map(|link| link.ctime());
-    let seconds = links.fold(newest_ctime(&fs::canonicalize(directory).ok()?), i64::max);
+    let seconds = link_ctimes.fold(files_ctime, i64::max);
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
 }
 
@@ -306,7 +337,6 @@ pub fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser
 mod tests {
     use super::*;
     use kctl_package::hash_tree;
-    use kctl_shared::digest::Digest;
 
     /// A release of `hello` in a link directory, whose path is returned last.
     fn installed_plugin() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {

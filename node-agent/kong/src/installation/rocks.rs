@@ -32,6 +32,15 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Reads three tables of a manifest, which is a Lua file:
+    ///
+    /// ```text
+    /// repository = { kong = { ["3.9.1-0"] = {
+    ///   { arch = "installed", dependencies = { penlight = "1.14.0-2" } }
+    /// } } }
+    /// dependencies = { kong = { ["3.9.1-0"] = { { name = "penlight" } } } }
+    /// modules = { ["pl.path"] = { "penlight/1.14.0-2" } }
+    /// ```
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut manifest = Self::default();
         // `path` has the keys that lead to each string of the Lua table; "" stands for an item of a
@@ -72,12 +81,12 @@ impl Manifest {
     /// provide.
     fn resolve_dependency(&self, name: &str) -> Option<Rock> {
         let versions = self.versions.get(name)?;
-        let version = self
-            .chosen
-            .get(name)
-            .filter(|chosen| versions.contains(chosen));
-        // `chosen` covers only Kong's direct dependencies. Other rocks get their first version.
-        Some((name.to_owned(), version.or(versions.first())?.clone()))
+        let version = match self.chosen.get(name) {
+            Some(chosen) if versions.contains(chosen) => chosen,
+            // `chosen` covers only Kong's direct dependencies. Other rocks get their first version.
+            _ => versions.first()?,
+        };
+        Some((name.to_owned(), version.clone()))
     }
 
     /// The version of the rock, such as `3.9.1-0`, that has this version of Kong.
@@ -98,11 +107,16 @@ impl Manifest {
                 && plugin_of(module).is_some_and(|plugin| dialect.bundles(plugin))
         });
 
-        let mut rocks = KongRocks::new();
-        let mut to_visit: Vec<Rock> = bundled_handlers
+        let mut top_level: Vec<Rock> = bundled_handlers
             .filter_map(|(_, rock)| self.resolve_dependency(rock))
             .collect();
-        to_visit.push((KONG.to_owned(), kong.clone()));
+        top_level.push((KONG.to_owned(), kong.clone()));
+        Some(self.collect_with_dependencies(top_level))
+    }
+
+    /// The rocks in `to_visit`, and all that they depend on.
+    fn collect_with_dependencies(&self, mut to_visit: Vec<Rock>) -> KongRocks {
+        let mut rocks = KongRocks::new();
         while let Some(rock) = to_visit.pop() {
             let (name, version) = &rock;
             if let Entry::Vacant(entry) = rocks.entry(name.clone()) {
@@ -111,6 +125,6 @@ impl Manifest {
                 to_visit.extend(names.filter_map(|name| self.resolve_dependency(name)));
             }
         }
-        Some(rocks)
+        rocks
     }
 }

@@ -49,16 +49,23 @@ fn template_in(words: &[String]) -> Option<&str> {
 /// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between
 /// may set its own.
 pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
-    let runs_kong = |words: &Vec<String>| {
-        let program = words.first().and_then(|path| path.rsplit('/').next());
-        matches!(program, Some("kong" | "nginx"))
-    };
-    let plain_start_pid = guarded::read_to_string(prefix.join(PLAIN_START))
-        .ok()
-        .and_then(|pid| pid.trim().parse().ok());
-    let was_started_without_variables =
-        tree.is_some_and(|tree| plain_start_pid == Some(tree.master.pid));
-    was_started_without_variables || commands(prefix, tree).iter().any(runs_kong)
+    if tree.is_some_and(|tree| was_started_without_variables(prefix, tree)) {
+        return true;
+    }
+    commands(prefix, tree)
+        .iter()
+        .any(|words| runs_kong_directly(words))
+}
+
+/// Whether [`PLAIN_START`] has the pid of the running master.
+fn was_started_without_variables(prefix: &Path, tree: &ProcessTree) -> bool {
+    let text = guarded::read_to_string(prefix.join(PLAIN_START)).unwrap_or_default();
+    text.trim().parse::<i32>() == Ok(tree.master.pid)
+}
+
+fn runs_kong_directly(words: &[String]) -> bool {
+    let program = words.first().and_then(|path| path.rsplit('/').next());
+    matches!(program, Some("kong" | "nginx"))
 }
 
 #[cfg(test)]

@@ -77,7 +77,8 @@ pub fn of_next_start(prefix: &Path) -> Variables {
 }
 
 /// Variables that nginx passes from its own environment to Kong's workers: the names in
-/// `nginx_main_env` without a value.
+/// `nginx_main_env` without a value. For `PATH; env TOKEN; env MODE=1`, these are `PATH` and
+/// `TOKEN`.
 fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
     let entries = main_env
         .split(';')

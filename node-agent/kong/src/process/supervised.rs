@@ -94,8 +94,11 @@ pub fn find_stream(mut path: PathBuf) -> Option<Stream> {
     None
 }
 
-/// Does not return while Kong stops, so that the agent reports nothing that the stop caused. A
-/// failure would roll back a good release whenever a group is scaled down.
+/// Holds back a supervised agent while Kong is stopping or down. Its supervisor then ends it.
+///
+/// A change fails if the container stops in the middle of it, as when a group is scaled down. If
+/// the agent reported that failure, the control plane would roll back a good release.
+/// `has_failed` tells whether the caller has a failure to report.
 pub async fn wait_if_stopping(prefix: &Path, has_failed: bool) {
     if !is_supervised() {
         return;

@@ -2,8 +2,14 @@
 //!
 //! A *slot* is a fact that kctl takes from a line, such as the status or the *target*, which is the
 //! path with its query. A *pattern* splits a line into the values of the slots, and leaves a slot
-//! empty if the line can be split in several ways. Each format has a cautious pattern, and a second
-//! one that assumes a well-formed request and so leaves fewer slots empty.
+//! empty if the line can be split in several ways.
+//!
+//! Each format has two patterns. Take `$status $request_uri $http_user_agent`, and the line
+//! `200 /a my agent`:
+//!
+//! - The *cautious* pattern assumes that a client can send any text. It finds the status, but no
+//!   target, which could be `/a` or `/a my`.
+//! - The pattern for a *usual* request assumes that a target has no space, and so finds `/a`.
 
 use crate::pattern::{Pattern, Values};
 use crate::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
@@ -150,7 +156,8 @@ impl Format {
         })
     }
 
-    /// Splits with the cautious pattern, and lets the other fill in what that says too little about.
+    /// Splits with the cautious pattern, and takes a missing target, host or method from the
+    /// pattern for a usual request.
     fn split<'a>(&self, line: &'a [u8]) -> Option<Values<'a>> {
         let mut values = self.any_request.split(line)?;
         if self.lacks_part_of_request(&values)

@@ -10,13 +10,17 @@
 //!
 //! A field's *syntax* says which values its variable can have. Its *slot*, if it has one, is where
 //! the result keeps that value; the other fields are only skipped.
+//!
+//! This file builds the pattern once for each format, and `search` applies it to each line. For
+//! `"$request" $status $http_x|$http_y`, the value of `$request` ends at an anchor, that of
+//! `$status` after three digits, and nothing tells at which `|` the value of `$http_x` ends.
+
+mod search;
 
 use crate::separator::Separator;
 use crate::values::Escape;
 use crate::variables::{Slot, Syntax, Variable};
 
-/// The search gives a line up after it has tried so many possible ends of values.
-const MAX_TRIES: usize = 2_000;
 const ANCHORS: [char; 3] = ['"', '\t', '\n'];
 
 /// The values of a line, by [`Slot`].
@@ -27,10 +31,17 @@ pub(crate) struct Pattern {
     /// The text before the first variable.
     beginning: Separator,
     fields: Vec<Field>,
-    /// The fields after the anchor that follows the last slot. They cannot change any value, so
-    /// only their separators are checked. `None` if `fields` reach to the end of the line.
-    tail: Option<Vec<Field>>,
+    ending: Ending,
     escape: Escape,
+}
+
+/// What a line has after the last of a pattern's `fields`.
+#[derive(Clone, Debug)]
+enum Ending {
+    Nothing,
+    AnyText,
+    /// More fields, of which only the separators are checked.
+    SkippedFields(Vec<Field>),
 }
 
 #[derive(Clone, Debug)]
@@ -44,7 +55,7 @@ struct Field {
 /// Where the value of a field ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// So many bytes before the next anchor, which is part of the separator.
+    /// So many bytes before the next anchor, which is part of the separator: 2 for `] "`.
     BeforeAnchor(usize),
     /// At the greatest length that its syntax allows.
     Longest,
@@ -113,40 +124,34 @@ impl Pattern {
             });
         }
 
-        let tail = split_off_tail(&mut fields);
+        let ending = split_off_ending(&mut fields);
         Self {
             beginning: Separator::new(beginning),
             fields,
-            tail,
+            ending,
             escape,
         }
     }
 
     /// Lets a line have any text after the last field.
     pub fn allow_any_end(&mut self) {
-        // An empty tail has no separators to check, so every rest matches.
-        self.tail = Some(Vec::new());
+        self.ending = Ending::AnyText;
     }
 
     /// Returns `None` if the line has another format, or if its status is ambiguous.
     pub fn split<'a>(&self, line: &'a [u8]) -> Option<Values<'a>> {
         let text = self.beginning.strip_from(line)?;
-        let mut search = Search {
-            pattern: self,
-            tries_left: MAX_TRIES,
-            current: Values::default(),
-            agreed: None,
-        };
-        search.match_fields(&self.fields, text, None).ok()?;
-        search.agreed
+        search::find_values(self, text)
     }
 
     /// Whether `rest`, the text after the last of `fields`, is the end of a line of this format.
     fn matches_end(&self, mut rest: &[u8]) -> bool {
-        let Some(tail) = &self.tail else {
-            return rest.is_empty();
+        let skipped_fields = match &self.ending {
+            Ending::Nothing => return rest.is_empty(),
+            Ending::AnyText => return true,
+            Ending::SkippedFields(fields) => fields,
         };
-        for Field { separator, .. } in tail {
+        for Field { separator, .. } in skipped_fields {
             let Some(at) = separator.find_in(rest) else {
                 return false;
             };
@@ -171,128 +176,15 @@ impl Pattern {
     }
 }
 
-/// Removes and returns the fields that need no search; see [`Pattern::tail`].
-fn split_off_tail(fields: &mut Vec<Field>) -> Option<Vec<Field>> {
+/// Removes the fields that need no search. After the last slot and the next anchor, it does not
+/// matter how the rest of a line is split.
+fn split_off_ending(fields: &mut Vec<Field>) -> Ending {
     let last_with_slot = fields
         .iter()
         .rposition(|field| field.slot.is_some())
         .unwrap_or(0);
-    let next_with_anchor = (last_with_slot..fields.len()).find(|at| fields[*at].has_anchor())?;
-    Some(fields.split_off(next_with_anchor + 1))
-}
-
-/// Tries all ways in which a line fits a pattern.
-struct Search<'p, 'a> {
-    pattern: &'p Pattern,
-    tries_left: usize,
-    /// The values of the way that is being tried.
-    current: Values<'a>,
-    /// The values on which all matches so far agree.
-    agreed: Option<Values<'a>>,
-}
-
-/// Two ways to match a line give different statuses, or there are too many ways to try.
-struct Ambiguous;
-
-impl<'a> Search<'_, 'a> {
-    /// Records each match of `fields` with `text`, the rest of the line. A way that does not fit
-    /// ends with `Ok` too, and records nothing.
-    ///
-    /// The *room* is the length of `text` before its first anchor. `known_room` passes it from
-    /// field to field, and is `None` once an anchor is passed, so each anchor is searched only
-    /// once.
-    fn match_fields(
-        &mut self,
-        mut fields: &[Field],
-        mut text: &'a [u8],
-        mut known_room: Option<usize>,
-    ) -> Result<(), Ambiguous> {
-        while let Some(field) = fields.split_off_first() {
-            let room = known_room.unwrap_or_else(|| self.pattern.length_before_anchor(text));
-            let max_length = field.syntax.max_length(&text[..room]);
-            let length = match field.end {
-                End::BeforeAnchor(offset) => match room.checked_sub(offset) {
-                    Some(length) if length <= max_length => length,
-                    _ => return Ok(()),
-                },
-                End::Longest => max_length,
-                End::AnySeparator => {
-                    return self.try_each_end(field, fields, text, max_length, room);
-                }
-            };
-            let Some(rest) = self.take_value(field, text, length)? else {
-                return Ok(());
-            };
-            known_room = room.checked_sub(text.len() - rest.len());
-            text = rest;
-        }
-        if self.pattern.matches_end(text) {
-            self.record_match()?;
-        }
-        Ok(())
-    }
-
-    /// Lets the value of `field` end at each occurrence of its separator, and matches the rest.
-    fn try_each_end(
-        &mut self,
-        field: &Field,
-        later_fields: &[Field],
-        text: &'a [u8],
-        max_length: usize,
-        room: usize,
-    ) -> Result<(), Ambiguous> {
-        let search_end = text.len().min(max_length + field.separator.text.len());
-        let mut min_length = 0;
-        while min_length <= max_length
-            && let Some(offset) = field.separator.find_in(&text[min_length..search_end])
-        {
-            let length = min_length + offset;
-            if let Some(rest) = self.take_value(field, text, length)? {
-                let room_left = room.checked_sub(text.len() - rest.len());
-                self.match_fields(later_fields, rest, room_left)?;
-            }
-            min_length = length + 1;
-        }
-        Ok(())
-    }
-
-    /// Gives `field` the first `length` bytes of `text`. Returns the text after its separator, or
-    /// `None` if the value cannot end there.
-    #[inline(always)]
-    fn take_value(
-        &mut self,
-        field: &Field,
-        text: &'a [u8],
-        length: usize,
-    ) -> Result<Option<&'a [u8]>, Ambiguous> {
-        let (value, rest) = text.split_at(length);
-        let Some(rest) = field.separator.strip_from(rest) else {
-            return Ok(None);
-        };
-        self.tries_left = self.tries_left.checked_sub(1).ok_or(Ambiguous)?;
-        if !field.syntax.is_complete(value) {
-            return Ok(None);
-        }
-        if let Some(slot) = field.slot {
-            self.current[slot as usize] = Some(value);
-        }
-        Ok(Some(rest))
-    }
-
-    /// Empties each slot in which the current way disagrees with the earlier ones.
-    fn record_match(&mut self) -> Result<(), Ambiguous> {
-        let Some(agreed) = &mut self.agreed else {
-            self.agreed = Some(self.current);
-            return Ok(());
-        };
-        for (agreed, current) in agreed.iter_mut().zip(self.current) {
-            if *agreed != current {
-                *agreed = None;
-            }
-        }
-        if agreed[Slot::Status as usize] != self.current[Slot::Status as usize] {
-            return Err(Ambiguous);
-        }
-        Ok(())
+    match (last_with_slot..fields.len()).find(|at| fields[*at].has_anchor()) {
+        Some(with_anchor) => Ending::SkippedFields(fields.split_off(with_anchor + 1)),
+        None => Ending::Nothing,
     }
 }

@@ -164,7 +164,8 @@ impl Syntax {
     }
 
     /// Whether a value must have its greatest length if the format has `next_byte` after it. That
-    /// is so if the length is fixed, or if no value contains this byte.
+    /// is so if the length is fixed, or if no value contains this byte. In `$pid|…`, for example,
+    /// the value takes all digits, because a shorter one would not be followed by `|`.
     pub fn is_longest_before(self, next_byte: u8) -> bool {
         match self {
             Self::Status | Self::Time(_) => true,
@@ -206,18 +207,12 @@ impl Syntax {
     #[inline(always)]
     pub fn is_complete(self, value: &[u8]) -> bool {
         match self {
-            Self::Status => value.len() == STATUS_DIGITS && value.iter().all(u8::is_ascii_digit),
+            Self::Status => is_status(value),
             Self::Time(length) => value.len() == length && value[0].is_ascii_digit(),
             Self::Integer | Self::Method => !value.is_empty(),
             Self::Seconds => matches!(value, [_, .., b'.', _, _, _]),
             Self::Numbers | Self::Words => is_whole_list(value),
-            // Splitting at `, ` leaves empty items, and nginx writes `-` for a missing status.
-            Self::Statuses => {
-                let mut items = value.split(|byte| matches!(byte, b',' | b':' | b' '));
-                is_whole_list(value)
-                    && items
-                        .all(|item| matches!(item, [] | [b'-']) || Self::Status.is_complete(item))
-            }
+            Self::Statuses => is_whole_list(value) && has_only_statuses(value),
             Self::RequestLine => split_request_line(value).is_some(),
             Self::PathAndQuery | Self::Path => value.starts_with(b"/"),
             Self::Word | Self::Text | Self::Host => true,
@@ -230,6 +225,19 @@ impl Syntax {
     }
 }
 
+#[inline(always)]
+fn is_status(value: &[u8]) -> bool {
+    value.len() == STATUS_DIGITS && value.iter().all(u8::is_ascii_digit)
+}
+
+/// Checks a list such as `502, - : 200`, in which `-` stands for a missing status.
+#[inline(always)]
+fn has_only_statuses(list: &[u8]) -> bool {
+    list.split(|byte| matches!(byte, b',' | b':' | b' '))
+        .filter(|item| !item.is_empty())
+        .all(|item| matches!(item, [b'-']) || is_status(item))
+}
+
 /// nginx joins the items of a list with `, ` or ` : `. A list neither begins nor ends inside these.
 #[inline(always)]
 fn is_whole_list(value: &[u8]) -> bool {
@@ -240,9 +248,16 @@ fn is_whole_list(value: &[u8]) -> bool {
 
 /// Finds the first byte that is not allowed. A space may only join values, as in `, ` and ` : `.
 fn find_end_of_list(text: &[u8], is_allowed: impl Fn(u8) -> bool) -> Option<usize> {
-    (0..text.len()).find(|&at| match text[at..] {
-        [b' ', b':', b' ', ..] => false,
-        [b' ', ..] => !matches!(text[..at], [.., b',' | b':']),
-        _ => !is_allowed(text[at]),
-    })
+    let belongs_to_list = |at: usize| match text[at] {
+        b' ' => is_space_between_items(text, at),
+        byte => is_allowed(byte),
+    };
+    (0..text.len()).find(|&at| !belongs_to_list(at))
+}
+
+#[inline(always)]
+fn is_space_between_items(text: &[u8], at: usize) -> bool {
+    let precedes_colon = matches!(text[at..], [b' ', b':', b' ', ..]);
+    let follows_comma_or_colon = matches!(text[..at], [.., b',' | b':']);
+    precedes_colon || follows_comma_or_colon
 }

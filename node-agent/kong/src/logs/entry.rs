@@ -10,30 +10,22 @@
 //! quotes. So a reader decides by the header and by the *beginning* of the message, and never
 //! searches an entry.
 //!
-//! An entry may have several lines, so only a header shows where the next one begins. But if a
-//! message quotes a line break, a client can forge a header:
-//!
-//! ```text
-//! TIME [error] 77#0: *25 open() "/srv/a
-//! TIME [emerg] 1#0: forged" failed, client: ::1, request: "GET /a%0ATIME%20[emerg]…"
-//! ```
-//!
-//! So [`entries`] works in three steps:
-//!
-//! 1. Split the log at every header, real or forged. Each part is a *piece*.
-//! 2. If a piece's header also appears percent-encoded in a URL, join it to the piece before.
-//! 3. If a piece lacks the context that it should end with, join it to the pieces that follow.
-//!
-//! That catches most forgeries, and readers also check the pid.
+//! An entry may have several lines. [`entries`] finds where each one begins.
 #![deny(clippy::disallowed_methods)]
+
+mod boundaries;
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use jiff::civil::DateTime;
 
+pub use self::boundaries::entries;
+
 /// OpenResty cuts an entry off at so many bytes, with its line break.
 pub(super) const MAX_ENTRY_BYTES: usize = 4096;
+/// The offset of that line break in an entry that was cut off.
+const CUT_OFFSET: usize = MAX_ENTRY_BYTES - 1;
 /// The beginning of a header; `0` stands for a digit.
 const TIME_PATTERN: &str = "0000/00/00 00:00:00";
 /// A context begins with one of these for a request, and with [`PHASE_MARK`] otherwise.
@@ -137,14 +129,7 @@ impl<'a> Entry<'a> {
         let body_end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(body_end..body_end);
 
-        // An entry ends with its context. But if nginx has cut it off, that context may be only a
-        // quotation, and the entry reaches up to the cut.
-        let mut end = header.text.len() + context.end;
-        let is_cut_off = text.as_bytes().get(MAX_ENTRY_BYTES - 1) == Some(&b'\n');
-        if is_cut_off {
-            end = end.max(MAX_ENTRY_BYTES - 1);
-        }
-
+        let end = find_entry_end(text, header.text.len() + context.end);
         Some(Self {
             level: header.level,
             pid: header.pid,
@@ -170,7 +155,7 @@ impl<'a> Entry<'a> {
     /// its context.
     pub fn is_about_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
-        let is_cut_off = self.text.len() + 1 >= MAX_ENTRY_BYTES;
+        let is_cut_off = self.text.len() >= CUT_OFFSET;
         self.has_connection && (names_client || is_cut_off)
     }
 
@@ -211,14 +196,18 @@ impl<'a> Entry<'a> {
         let value = rest.lines().next()?.split("\", ").next()?;
         Some(value.trim_end_matches('"'))
     }
+}
 
-    /// Whether the entry should have a context, which must then be in a later piece. nginx leaves
-    /// the context out only from some of its own notes below `notice`.
-    fn lacks_context(&self) -> bool {
-        // Such as `[lua] …` or `[kong] …`.
-        let is_from_lua = self.message.starts_with('[');
-        let should_have_one = self.level >= Level::Notice || is_from_lua;
-        self.has_connection && should_have_one && self.context.is_empty()
+/// The offset at which the entry in `text` ends. Usually that is the end of its context.
+///
+/// An entry of the maximum length was cut off, and may have lost its real context. What looks like
+/// one may then be text that the message quotes, so the entry reaches at least up to the cut.
+fn find_entry_end(text: &str, context_end: usize) -> usize {
+    let is_cut_off = text.as_bytes().get(CUT_OFFSET) == Some(&b'\n');
+    if is_cut_off {
+        context_end.max(CUT_OFFSET)
+    } else {
+        context_end
     }
 }
 
@@ -281,28 +270,6 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     text.into()
 }
 
-/// The entries of a log. Text before the first one is skipped.
-pub fn entries(text: &str) -> Vec<Entry<'_>> {
-    let pieces = join_forged_pieces(text, split_at_headers(text));
-
-    let mut entries = Vec::with_capacity(pieces.len());
-    let mut rest = pieces.as_slice();
-    while let Some(first) = rest.first() {
-        let entry = Entry::parse(&text[first.clone()]);
-        if entry.is_some_and(|entry| entry.lacks_context())
-            && let Some(last_index) = find_end(text, rest)
-        {
-            // The headers before its context are quoted text, so the entry spans several pieces.
-            entries.extend(Entry::parse(&text[first.start..rest[last_index].end]));
-            rest = &rest[last_index + 1..];
-        } else {
-            entries.extend(entry);
-            rest = &rest[1..];
-        }
-    }
-    entries
-}
-
 /// Removes the entries about requests, which have text of clients, from the output of a Kong.
 pub fn without_requests(text: &str) -> String {
     let mut kept = String::new();
@@ -314,58 +281,4 @@ pub fn without_requests(text: &str) -> String {
         }
     }
     kept + rest
-}
-
-/// The byte range of each piece: from a line with a header up to the next such line.
-fn split_at_headers(text: &str) -> Vec<Range<usize>> {
-    let mut pieces: Vec<Range<usize>> = Vec::new();
-    let mut start = 0;
-    for line in text.split_inclusive('\n') {
-        let end = start + line.len();
-        if Entry::parse(line).is_some() {
-            pieces.push(start..end);
-        } else if let Some(piece) = pieces.last_mut() {
-            piece.end = end;
-        }
-        start = end;
-    }
-    pieces
-}
-
-/// Joins each piece whose header a client sent in a URL to the entry that quotes the decoded URL.
-///
-/// The context at the end of that entry has the same URL still encoded, with `%0A` for the line
-/// break.
-fn join_forged_pieces(text: &str, pieces: Vec<Range<usize>>) -> Vec<Range<usize>> {
-    let mut joined = Vec::with_capacity(pieces.len());
-    for piece in pieces {
-        joined.push(piece.clone());
-        let raw = &text[piece.clone()];
-        if !raw.contains("%0A") && !raw.contains("%0a") {
-            continue;
-        }
-
-        // Drop the latest pieces while their headers occur after a line break in the decoded URL.
-        // The piece before them is the real entry, and takes their text.
-        let decoded = percent_encoding::percent_decode_str(raw)
-            .decode_utf8_lossy()
-            .replace('+', " ");
-        let is_forged = |piece: &mut Range<usize>| {
-            Entry::parse(&text[piece.clone()])
-                .is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))
-        };
-        while joined.pop_if(is_forged).is_some() {}
-        if let Some(real_entry) = joined.last_mut() {
-            real_entry.end = piece.end;
-        }
-    }
-    joined
-}
-
-/// The index of the piece that completes the first one: it has the context, or nginx cut the entry
-/// off there.
-fn find_end(text: &str, pieces: &[Range<usize>]) -> Option<usize> {
-    let limit = pieces.first()?.start + MAX_ENTRY_BYTES;
-    let mut candidates = pieces.iter().take_while(|piece| piece.end <= limit);
-    candidates.position(|piece| piece.end == limit || find_context(&text[piece.clone()]).is_some())
 }

@@ -134,7 +134,7 @@ impl ErrorLog {
     }
 }
 
-/// The crash that `master` reports in an entry.
+/// The crash that `master` reports in an entry such as `worker process 77 exited on signal 11`.
 pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     let (pid, how) = entry
         .process_message()?
@@ -158,7 +158,8 @@ pub fn starts_workers(entry: &Entry<'_>) -> bool {
 /// The statuses with which Kong answers for an upstream that failed.
 pub const GATEWAY_ERRORS: [u16; 3] = [502, 503, 504];
 
-/// Whether nginx or Kong's balancer says in the entry that an upstream failed.
+/// Whether nginx or Kong's balancer says in the entry that an upstream failed, as in
+/// `connect() failed (111: Connection refused) while connecting to upstream`.
 pub fn blames_upstream(entry: &Entry<'_>) -> bool {
     if entry.level != Level::Error || !entry.is_about_request() {
         return false;
@@ -174,11 +175,15 @@ pub fn blames_upstream(entry: &Entry<'_>) -> bool {
         && text.ends_with(" upstream")
 }
 
-/// Why Kong could not rebuild its plugins iterator, if the entry says so.
+/// Why Kong could not rebuild its plugins iterator, if the entry says so:
+///
+/// ```text
+/// could not rebuild plugins iterator: REASON (stale plugins …)
+/// ```
 pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<String> {
     let lua = entry.parse_ngx_log()?;
-    // Kong logs this from a `handler.lua`, as every plugin does. So in a request, only the name of
-    // the function shows that the entry is Kong's.
+    // During a request, a plugin could log the same words from its own `handler.lua`. Only the
+    // name of the function then shows that the entry is Kong's.
     if entry.is_about_request() && lua.function != "get_updated_plugins_iterator" {
         return None;
     }
@@ -223,38 +228,53 @@ fn kong_init_message<'a>(entry: &Entry<'a>) -> Option<&'a str> {
 
 /// Classifies an entry that shows a failed start or reload; `None` for any other.
 pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
-    let starts_with = |text: &str| entry.message.starts_with(text);
-    let message = || kong_messages::extract_message(entry.message);
     match entry.level {
-        Level::Error if starts_with(phrases::INIT_ERROR) => {
-            Some(LoggedError::InitFailed(message()))
-        }
-        Level::Error if starts_with(phrases::INIT_WORKER_ERROR) => {
-            Some(LoggedError::WorkerInit(message()))
-        }
-        Level::Error if starts_with(phrases::RUNTIME_ERROR) => {
-            // `kong` is the name of the proxy's `server` block in nginx.
-            let is_of_proxy = entry.context.contains(", server: kong,");
-            (!is_of_proxy).then(|| LoggedError::Runtime(message()))
-        }
-        Level::Crit if kong_init_message(entry)?.starts_with(phrases::CAUGHT_INIT_WORKER_ERROR) => {
-            Some(LoggedError::WorkerInit(message()))
-        }
-        Level::Alert => {
-            let rest =
-                kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
-            let reason = rest
-                .strip_prefix("; this node must be restarted (")
-                .unwrap_or(rest);
-            Some(LoggedError::Unsafe(kong_messages::extract_message(
-                reason.strip_suffix(')').unwrap_or(reason),
-            )))
-        }
-        Level::Emerg => Some(LoggedError::Emergency(kong_messages::extract_message(
-            entry.process_message()?,
-        ))),
+        Level::Error => classify_lua_error(entry),
+        Level::Crit => parse_caught_init_worker_error(entry).map(LoggedError::WorkerInit),
+        Level::Alert => parse_unsafe_request(entry).map(LoggedError::Unsafe),
+        Level::Emerg => entry
+            .process_message()
+            .map(kong_messages::extract_message)
+            .map(LoggedError::Emergency),
         _ => None,
     }
+}
+
+/// Classifies an uncaught Lua error by the phase that OpenResty names at its beginning.
+fn classify_lua_error(entry: &Entry<'_>) -> Option<LoggedError> {
+    let text = entry.message;
+    let message = || kong_messages::extract_message(text);
+    if text.starts_with(phrases::INIT_ERROR) {
+        Some(LoggedError::InitFailed(message()))
+    } else if text.starts_with(phrases::INIT_WORKER_ERROR) {
+        Some(LoggedError::WorkerInit(message()))
+    } else if text.starts_with(phrases::RUNTIME_ERROR) && !is_from_proxy(entry) {
+        Some(LoggedError::Runtime(message()))
+    } else {
+        None
+    }
+}
+
+fn is_from_proxy(entry: &Entry<'_>) -> bool {
+    // `kong` is the name of the proxy's `server` block in nginx.
+    entry.context.contains(", server: kong,")
+}
+
+/// The reason in Kong's `worker initialization error: REASON; this node must be restarted`.
+fn parse_caught_init_worker_error(entry: &Entry<'_>) -> Option<String> {
+    let text = kong_init_message(entry)?;
+    text.starts_with(phrases::CAUGHT_INIT_WORKER_ERROR)
+        .then(|| kong_messages::extract_message(entry.message))
+}
+
+/// The reason in Kong's `unsafe request processing …; this node must be restarted (REASON)`.
+fn parse_unsafe_request(entry: &Entry<'_>) -> Option<String> {
+    let rest = kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
+    let reason = rest
+        .strip_prefix("; this node must be restarted (")
+        .unwrap_or(rest);
+    let reason = reason.strip_suffix(')').unwrap_or(reason);
+    Some(kong_messages::extract_message(reason))
 }
 
 #[cfg(test)]

@@ -40,8 +40,26 @@ const CORE_PATHS: [&str; 7] = [
 ];
 
 /// The actual error message on one line, without the places in Kong's own files, the traceback and
-/// the list of searched paths.
+/// the list of searched paths. For this text, it is `no plugin found`:
+///
+/// ```text
+/// Error: /k/kong/cmd/start.lua:99: init_by_lua error: /k/kong/init.lua:708: no plugin found
+/// stack traceback: …
+/// ```
 pub fn extract_message(text: &str) -> String {
+    let mut text = cut_between_markers(text).trim();
+    while let Some(rest) = strip_core_position(text) {
+        text = rest;
+    }
+    let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
+    let line = lines.collect::<Vec<_>>().join(" ");
+    line.chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_CHARS)
+        .collect()
+}
+
+fn cut_between_markers(text: &str) -> &str {
     let start = START_MARKERS
         .iter()
         .filter_map(|marker| text.rfind(marker).map(|i| i + marker.len()))
@@ -55,16 +73,7 @@ pub fn extract_message(text: &str) -> String {
         .filter_map(|mark| text.find(mark))
         .min()
         .unwrap_or(text.len());
-    let mut text = text[..end].trim();
-    while let Some(rest) = strip_core_position(text) {
-        text = rest;
-    }
-    let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
-    let line = lines.collect::<Vec<_>>().join(" ");
-    line.chars()
-        .filter(|c| !c.is_control())
-        .take(MAX_CHARS)
-        .collect()
+    &text[..end]
 }
 
 /// Marks `message` as Kong's own. Nothing may be appended to the result.
@@ -92,25 +101,27 @@ fn after_error(text: &str) -> &str {
 fn strip_core_position(text: &str) -> Option<&str> {
     let (place, rest) = text.split_once(": ")?;
     let (file, line) = place.rsplit_once(':')?;
-    let is_position_outside_plugins = file.ends_with(".lua")
-        && !file.contains(char::is_whitespace)
-        && line.bytes().all(|b| b.is_ascii_digit())
-        && !file.contains("kong/plugins/");
-    (is_position_outside_plugins && CORE_PATHS.iter().any(|part| file.contains(part)))
-        .then_some(rest)
+    let is_line_number = line.bytes().all(|b| b.is_ascii_digit());
+    (is_line_number && is_core_file(file)).then_some(rest)
+}
+
+fn is_core_file(path: &str) -> bool {
+    let is_lua_file = path.ends_with(".lua") && !path.contains(char::is_whitespace);
+    if !is_lua_file || path.contains("kong/plugins/") {
+        return false;
+    }
+    CORE_PATHS.iter().any(|part| path.contains(part))
 }
 
 /// Whether a line only lists a path that Lua searched, or reports progress or a warning.
 fn is_noise(line: &str) -> bool {
-    // "Kong started" or "Kong stopped".
-    let is_start_or_stop = line.starts_with("Kong st");
-    let starts_with_year = line.starts_with("20");
-    line.is_empty()
-        || line.starts_with("no field package.preload")
-        || line.starts_with("no file '")
-        || line.starts_with(phrases::CREATING_PREFIX)
-        || is_start_or_stop
-        || (starts_with_year && line.contains("[warn]"))
+    let is_searched_path =
+        line.starts_with("no field package.preload") || line.starts_with("no file '");
+    // "Kong st" begins both "Kong started" and "Kong stopped".
+    let is_progress = line.starts_with(phrases::CREATING_PREFIX) || line.starts_with("Kong st");
+    // Such as `2026/11/21 00:42:05 [warn] …`.
+    let is_warning = line.starts_with("20") && line.contains("[warn]");
+    line.is_empty() || is_searched_path || is_progress || is_warning
 }
 
 /// The error code for a list of plugins that does not load, from Kong's message; `fallback` for

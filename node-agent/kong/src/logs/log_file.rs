@@ -1,4 +1,5 @@
-//! Follows a log file across rotations, like `tail -F`.
+//! Follows a log file across rotations, like `tail -F`, and finds the file behind the name of a
+//! log in Kong's settings.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -133,18 +134,24 @@ impl LogFile {
 
     /// Detects a rotation, and returns the files to read, oldest first.
     fn refresh_cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
-        // Close a rotated file once it is deleted and fully read, to free its disk space.
-        self.rotated.take_if(|old| {
-            old.refresh_unread_bytes() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0)
-        });
+        // Closing a deleted file frees its disk space.
+        self.rotated
+            .take_if(|old| old.refresh_unread_bytes() == 0 && old.is_deleted());
 
-        let current_id = self.current.as_ref().map(|cursor| cursor.id);
-        if file_id(&self.path) != current_id
-            && let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != current_id)
-        {
+        if let Some(new) = self.open_if_replaced() {
             self.rotated = self.current.replace(new);
         }
         self.rotated.iter_mut().chain(&mut self.current)
+    }
+
+    /// Opens the file at the log's path, unless it is the one that is open already.
+    fn open_if_replaced(&self) -> Option<Cursor> {
+        let current_id = self.current.as_ref().map(|cursor| cursor.id);
+        if file_id(&self.path) == current_id {
+            return None;
+        }
+        // Compare again, because the path may have changed since the check above.
+        Cursor::open(&self.path).filter(|new| Some(new.id) != current_id)
     }
 }
 
@@ -160,14 +167,24 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
         return Some(path);
     };
     let is_master_root = tree.rights.user == 0;
-    if !is_master_root {
-        return Some(path).filter(|path| !tree.rights.is_denied(path));
+    if is_master_root {
+        Some(resolve_link_of_other_user(path))
+    } else if tree.rights.is_denied(&path) {
+        None
+    } else {
+        Some(path)
     }
-    // The agent follows another user's link only to a file that this user may read. A master that
-    // runs as root follows it to any file. So return the link's target, which Kong writes.
+}
+
+/// The target of `path` if it leads through a symbolic link of another user, and otherwise `path`.
+///
+/// For example, the user `kong` links `logs/error.log` to a file that only root may read.
+/// [`guarded::open`] refuses such a link. But a master that runs as root follows it and logs there,
+/// so the agent has to open the target directly.
+fn resolve_link_of_other_user(path: PathBuf) -> PathBuf {
     match Place::resolve(&path) {
-        Ok(place) if place.has_foreign_link() => Some(place.real_path()),
-        _ => Some(path),
+        Ok(place) if place.has_foreign_link() => place.real_path(),
+        _ => path,
     }
 }
 
@@ -210,6 +227,12 @@ impl Cursor {
             id: (metadata.dev(), metadata.ino()),
             offset: 0,
         })
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.file
+            .metadata()
+            .is_ok_and(|metadata| metadata.nlink() == 0)
     }
 
     /// Returns how many bytes are left to read. Rewinds first if the file was truncated.

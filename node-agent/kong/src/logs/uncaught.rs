@@ -14,6 +14,8 @@
 //! ```
 #![deny(clippy::disallowed_methods)]
 
+mod caught;
+
 use kctl_agent_core::gateway::UncaughtError;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::traffic::SCRUBBED;
@@ -27,42 +29,18 @@ const MIN_SCRUBBED_BYTES: usize = 3;
 const PLUGINS_DIR: &str = "kong/plugins/";
 /// How a message of Kong 3's timer library begins.
 const TIMER_PREFIX: &str = "[lua] job.lua:";
+const UNKNOWN_PLUGIN: &str = "";
+const UNKNOWN_FILE_AND_LINE: (&str, u32) = ("", 0);
 
-/// The lines of `kong/init.lua` that show in entries about plugins. They tell an error that Kong
-/// caught from text that a plugin logged.
-struct InitLines {
-    /// The line that logs an error of the access phase.
-    logs_error: u32,
-    /// The lines that call plugins in the other phases.
-    calls_plugins: [u32; 2],
+/// A Lua error, without the words that Kong or OpenResty put before it.
+struct LuaError<'a> {
+    /// The plugin that Kong names. OpenResty names none.
+    named_plugin: Option<&'a str>,
+    /// `FILE:LINE: MESSAGE`, and perhaps a stack trace below it.
+    text: &'a str,
 }
 
-impl InitLines {
-    fn of(kong: KongVersion) -> Option<Self> {
-        let (logs_error, calls_plugins) = match kong.major_minor() {
-            (2, 8) => (297, [316, 326]),
-            (3, 0) => (290, [322, 341]),
-            (3, 1) => (333, [292, 374]),
-            (3, 2) => (354, [313, 395]),
-            (3, 3) => (359, [318, 400]),
-            (3, 4) => (363, [322, 404]),
-            (3, 5 | 6) => (405, [340, 461]),
-            (3, 7 | 8) => (409, [344, 465]),
-            (3, 9) => (406, [341, 462]),
-            _ => return None,
-        };
-        Some(Self {
-            logs_error,
-            calls_plugins,
-        })
-    }
-}
-
-/// For a build of Kong whose lines are unknown: the line that logs errors is at least this far into
-/// `init.lua`. A plugin's own `init.lua` is rarely that long.
-const EARLIEST_ACCESS_LINE: u32 = 200;
-
-/// A Lua file of a plugin, with its path below a Lua root.
+/// A Lua file of a plugin, with its path below a *Lua root*: a directory on Kong's Lua path.
 #[derive(Clone, Debug)]
 pub struct Module {
     pub plugin: String,
@@ -72,11 +50,13 @@ pub struct Module {
 impl Module {
     /// Whether `path` is this file below some Lua root, or its end as Lua shortens it (`...`).
     fn is_logged_as(&self, path: &str) -> bool {
-        path.strip_suffix(&self.path)
-            .is_some_and(|root| root.ends_with('/'))
-            || path
-                .strip_prefix("...")
-                .is_some_and(|end| self.path.ends_with(end))
+        if let Some(root) = path.strip_suffix(&self.path)
+            && root.ends_with('/')
+        {
+            return true;
+        }
+        path.strip_prefix("...")
+            .is_some_and(|end| self.path.ends_with(end))
     }
 }
 
@@ -105,36 +85,25 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     if entry.level != Level::Error {
         return None;
     }
-    let (named_plugin, error) = match parse_caught_error(entry, kong) {
-        Some((plugin, error)) => (Some(plugin), error),
-        None => (None, parse_abort(entry.message)?),
+    let error = match caught::parse(entry, kong) {
+        Some(error) => error,
+        None => LuaError {
+            named_plugin: None,
+            text: parse_abort(entry.message)?,
+        },
     };
-    let headline = first_line(error);
+    let headline = first_line(error.text);
     let raised_at = parse_position(headline);
     // Kong's own error about a plugin server is no fault in a plugin's code.
     if raised_at.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
         return None;
     }
 
-    // Plugins call each other's modules. Kong called the outermost one, so the error is that
-    // plugin's.
-    let frames = plugin_frames(error, named_plugin, modules);
-    let plugin = match named_plugin.or(frames.last().map(|frame| frame.plugin)) {
-        Some(plugin) => plugin,
-        // A timer's entry has no stack, so its error is reported without a plugin.
-        None if entry.message.starts_with(TIMER_PREFIX) => "",
-        None => return None,
-    };
-
-    // Point to the plugin's innermost frame, or else to the library that raised the error.
-    let (file, line) = match frames.iter().find(|frame| frame.plugin == plugin) {
-        Some(frame) => (frame.file, frame.line),
-        None => {
-            let unknown_position = ("", 0);
-            raised_at.map_or(unknown_position, |at| (strip_lua_root(at.path), at.line))
-        }
-    };
-
+    let frames = plugin_frames(error.text, error.named_plugin, modules);
+    let plugin = error
+        .named_plugin
+        .or_else(|| infer_plugin(entry, &frames))?;
+    let (file, line) = choose_file_and_line(plugin, &frames, raised_at);
     let message = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
     Some(UncaughtError {
         pid: entry.pid,
@@ -143,6 +112,32 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
         line,
         message,
     })
+}
+
+/// The plugin to blame if Kong names none. `None` if the error is not a plugin's.
+fn infer_plugin<'a>(entry: &Entry<'_>, frames: &[PluginFrame<'a>]) -> Option<&'a str> {
+    // Plugins call each other's modules. Blame the one that Kong has called.
+    if let Some(outermost) = frames.last() {
+        return Some(outermost.plugin);
+    }
+    // A timer's entry has no stack, so any plugin may have caused it.
+    let is_from_timer = entry.message.starts_with(TIMER_PREFIX);
+    is_from_timer.then_some(UNKNOWN_PLUGIN)
+}
+
+/// Points to the innermost frame of `plugin`, or else to the library that raised the error.
+fn choose_file_and_line<'a>(
+    plugin: &str,
+    frames: &[PluginFrame<'a>],
+    raised_at: Option<Position<'a>>,
+) -> (&'a str, u32) {
+    if let Some(frame) = frames.iter().find(|frame| frame.plugin == plugin) {
+        return (frame.file, frame.line);
+    }
+    match raised_at {
+        Some(position) => (strip_lua_root(position.path), position.line),
+        None => UNKNOWN_FILE_AND_LINE,
+    }
 }
 
 /// A stack frame in a file of a plugin.
@@ -173,50 +168,13 @@ fn plugin_frames<'a>(
         .collect()
 }
 
-/// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
-fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
-    let LuaMessage {
-        file, line, text, ..
-    } = entry.parse_kong_log()?;
-    if file == "plugins_iterator.lua" {
-        let (plugin, error) = text
-            .strip_prefix("failed to execute plugin '")?
-            .split_once(":configure (")?;
-        return Some((plugin, error.trim_end().strip_suffix(')').unwrap_or(error)));
-    }
-
-    if file != "init.lua" {
-        return None;
-    }
-    let (plugin, error) = text.strip_prefix('[')?.split_once("] ")?;
-    was_caught_by_kong(error, line, kong).then_some((plugin, error))
-}
-
-/// Whether `error` is one that a plugin raised and Kong caught, rather than text that the plugin
-/// logged. `line` is the line of `init.lua` that the entry names.
+/// The error that ended a phase, a timer or a thread:
 ///
-/// If a plugin ends with the tail call `return kong.log.err(…)`, its entry names `init.lua` too,
-/// but with the line that calls plugins. Other builds of Kong have other lines, so an entry with an
-/// unknown line counts if its text looks like a Lua error.
-fn was_caught_by_kong(error: &str, line: u32, kong: KongVersion) -> bool {
-    if let Some(known_lines) = InitLines::of(kong) {
-        if line == known_lines.logs_error {
-            return true;
-        }
-        if known_lines.calls_plugins.contains(&line) {
-            return false;
-        }
-    }
-
-    // nginx appends these words in the phases after `access`, in which Kong catches no errors.
-    let is_later_phase = [" while logging request", " from upstream", " to client"]
-        .iter()
-        .any(|ending| error.ends_with(ending));
-    let looks_like_lua_error = parse_position(error).is_some();
-    line >= EARLIEST_ACCESS_LINE && looks_like_lua_error && !is_later_phase
-}
-
-/// The error that ended a phase, a thread or a timer.
+/// ```text
+/// failed to run log_by_lua*: ERROR
+/// [lua] job.lua:LINE: FUNCTION(): [timer-ng] failed to run timer NAME: ERROR
+/// lua entry thread aborted: runtime error: ERROR
+/// ```
 fn parse_abort(text: &str) -> Option<&str> {
     if let Some(rest) = text.strip_prefix("failed to run ") {
         return rest.split_once("_by_lua*: ").map(|(_, error)| error);

@@ -174,14 +174,18 @@ pub fn choose(prefix: &Path, prepared: &KongEnv) -> Result<ChosenLog, NoLog> {
         return Err(NoLog::NoProxy);
     }
     let master = ProcessTree::of(prefix).map(|tree| tree.master.pid);
-    let is_readable = |name: &str| {
-        master.is_none_or(|master| {
-            let path = log_file::locate_for(master, prefix, name);
-            let bytes_before_end = 0;
-            LogFile::near_end(&path, bytes_before_end).is_written_by(master)
-        })
+    let is_readable = |name: &str| match master {
+        Some(master) => is_readable_log_of(master, prefix, name),
+        None => true,
     };
     choose_readable(prefix, |key| prepared.get(key), is_readable)
+}
+
+/// Whether the agent can open the log `name`, and the process `master` writes to that file.
+fn is_readable_log_of(master: i32, prefix: &Path, name: &str) -> bool {
+    let path = log_file::locate_for(master, prefix, name);
+    let bytes_before_end = 0;
+    LogFile::near_end(&path, bytes_before_end).is_written_by(master)
 }
 
 /// As [`choose`]. `setting` looks up a key of kong.conf, and `is_readable` checks a log's name.
@@ -192,48 +196,67 @@ pub fn choose_readable<'a>(
 ) -> Result<ChosenLog, NoLog> {
     let conf = includes::read_all(prefix);
     let default_log = directives::from_settings([DEFAULT_LOG]);
-    let main_log = setting("proxy_access_log").unwrap_or(DEFAULT_LOG);
-    let proxy_logs = directives::from_settings(
-        [main_log]
-            .into_iter()
-            .chain(setting("nginx_proxy_access_log")),
-    );
-    let api_logs = directives::from_settings(
-        ["admin_access_log", "status_access_log"]
-            .into_iter()
-            .filter_map(&setting),
-    );
+    let configured = ConfiguredLogs::read(&setting);
 
     let mut servers = Servers::find(&conf, &default_log);
     if servers.proxy.is_empty() {
         // The files do not show the proxy, so assume that it follows the settings.
-        servers.proxy.push(proxy_logs.iter().collect());
-        servers.others = api_logs.iter().collect();
+        servers.proxy.push(configured.proxy.iter().collect());
+        servers.others = configured.apis.iter().collect();
     }
 
-    // The proxy's first location serves the ordinary requests.
-    let logs = &servers.proxy[0];
+    let logs = servers.main_proxy_logs();
     if directives::is_off(logs) {
         let is_off = |key: &&str| setting(key).is_some_and(|value| value.trim() == "off");
         return Err(NoLog::Off {
             setting: SETTINGS.into_iter().find(is_off),
         });
     }
+    let candidates = logs
+        .iter()
+        .map(|log| examine(log, &servers, &conf, &is_readable));
+    pick_most_useful(candidates.collect())
+}
+
+/// The `access_log` directives that the settings in kong.conf stand for.
+struct ConfiguredLogs {
+    proxy: Vec<Directive>,
+    apis: Vec<Directive>,
+}
+
+impl ConfiguredLogs {
+    fn read<'a>(setting: &dyn Fn(&str) -> Option<&'a str>) -> Self {
+        let proxy = [
+            setting("proxy_access_log").or(Some(DEFAULT_LOG)),
+            setting("nginx_proxy_access_log"),
+        ];
+        let apis = [setting("admin_access_log"), setting("status_access_log")];
+        Self {
+            proxy: directives::from_settings(proxy.into_iter().flatten()),
+            apis: directives::from_settings(apis.into_iter().flatten()),
+        }
+    }
+}
+
+/// The best usable log, or else the problem of the first candidate.
+fn pick_most_useful(candidates: Vec<Result<ChosenLog, NoLog>>) -> Result<ChosenLog, NoLog> {
     let mut usable = Vec::new();
     let mut first_problem = None;
-    for log in logs {
-        match examine(log, &servers, &conf, &is_readable) {
+    for candidate in candidates {
+        match candidate {
             Ok(log) => usable.push(log),
             Err(problem) => first_problem = first_problem.or(Some(problem)),
         }
     }
     // Of equally useful logs, the first stays in front.
     usable.sort_by_key(|log| Reverse(log.usefulness()));
-    let best = usable.into_iter().next();
-    best.ok_or(first_problem.unwrap_or(NoLog::Off { setting: None }))
+    match usable.into_iter().next() {
+        Some(best) => Ok(best),
+        None => Err(first_problem.unwrap_or(NoLog::Off { setting: None })),
+    }
 }
 
-/// Checks a directive `access_log PATH [FORMAT [OPTION…]]`.
+/// Describes the log of a directive `access_log PATH [FORMAT [OPTION…]]`, if it is usable.
 fn examine(
     log: &Directive,
     servers: &Servers<'_>,
@@ -241,44 +264,19 @@ fn examine(
     is_readable: impl Fn(&str) -> bool,
 ) -> Result<ChosenLog, NoLog> {
     let name = log.first().to_owned();
-    if name.starts_with("syslog:") {
-        return Err(NoLog::Syslog);
-    }
-    if name.contains('$') {
-        return Err(NoLog::VariablePath(name));
-    }
-    // nginx has one buffer for each file, whichever directive asks for it.
-    let writers = conf
-        .iter()
-        .filter(|other| other.name == "access_log" && other.first() == log.first())
-        .chain([log]);
-    if writers
-        .clone()
-        .any(|writer| find_option(writer, "gzip").is_some())
-    {
-        return Err(NoLog::Compressed(name));
-    }
+    let writers = find_writers_of_file(log, conf);
+    check_is_plain_file(&name, &writers)?;
     if !is_readable(&name) {
         return Err(NoLog::Unreadable(name));
     }
 
     let format_name = format_name_of(log);
-    let (format, format_problem) = match find_format(&format_name, conf) {
-        Some(format) if format.has_status => (format, None),
-        Some(format) => (format, Some(NoLog::NoStatus(format_name.clone()))),
-        None => {
-            let problem = NoLog::UnknownFormat(format_name.clone());
-            // Most formats begin like this one.
-            let guess = Format::combined().ok_or_else(|| problem.clone())?;
-            (guess, Some(problem))
-        }
-    };
-    let is_same = |other: &&Directive| other.args == log.args;
-    let is_bypassed = servers
-        .proxy
+    let (format, format_problem) = find_or_guess_format(&format_name, conf)?;
+    let slowest_buffering = writers.into_iter().map(Buffering::of).max();
+    let siblings = servers
+        .main_proxy_logs()
         .iter()
-        .any(|logs| directives::is_off(logs) || !logs.iter().any(is_same));
-    let siblings = servers.proxy[0].iter().filter(|other| !is_same(other));
+        .filter(|other| other.args != log.args);
     let foreign_logs = servers
         .others
         .iter()
@@ -287,16 +285,52 @@ fn examine(
         name,
         format_name,
         fields: format.fields,
-        buffering: writers.map(Buffering::of).max().unwrap_or_default(),
+        buffering: slowest_buffering.unwrap_or_default(),
         condition: find_option(log, "if=").map(str::to_owned),
         format_problem,
         format,
-        is_bypassed,
+        is_bypassed: !servers.is_used_by_whole_proxy(log),
         siblings: siblings.map(|other| other.first().to_owned()).collect(),
         foreign_logs: foreign_logs.collect(),
         api_ports: servers.api_ports.clone(),
         proxy_ports: servers.proxy_ports.clone(),
     })
+}
+
+/// `log`, and every `access_log` in `conf` with the same path. nginx has one buffer for each file,
+/// so an option such as `buffer=` or `gzip` on one of these directives affects all of them.
+fn find_writers_of_file<'a>(log: &'a Directive, conf: &'a [Directive]) -> Vec<&'a Directive> {
+    conf.iter()
+        .filter(|other| other.name == "access_log" && other.first() == log.first())
+        .chain([log])
+        .collect()
+}
+
+fn check_is_plain_file(name: &str, writers: &[&Directive]) -> Result<(), NoLog> {
+    if name.starts_with("syslog:") {
+        return Err(NoLog::Syslog);
+    }
+    if name.contains('$') {
+        return Err(NoLog::VariablePath(name.to_owned()));
+    }
+    if writers.iter().any(|log| find_option(log, "gzip").is_some()) {
+        return Err(NoLog::Compressed(name.to_owned()));
+    }
+    Ok(())
+}
+
+/// The `log_format` called `name`, and the reason why it may yield no statuses.
+fn find_or_guess_format(name: &str, conf: &[Directive]) -> Result<(Format, Option<NoLog>), NoLog> {
+    match find_format(name, conf) {
+        Some(format) if format.has_status => Ok((format, None)),
+        Some(format) => Ok((format, Some(NoLog::NoStatus(name.to_owned())))),
+        None => {
+            let problem = NoLog::UnknownFormat(name.to_owned());
+            // Most custom formats begin like `combined`.
+            let guess = Format::combined().ok_or_else(|| problem.clone())?;
+            Ok((guess, Some(problem)))
+        }
+    }
 }
 
 fn format_name_of(log: &Directive) -> String {

@@ -44,18 +44,31 @@ impl<'a> Servers<'a> {
         servers
     }
 
+    /// The logs that get the proxy's ordinary requests. Panics if `proxy` is empty.
+    pub fn main_proxy_logs(&self) -> &[&'a Directive] {
+        &self.proxy[0]
+    }
+
+    /// Whether every location that proxies writes to `log`.
+    pub fn is_used_by_whole_proxy(&self, log: &Directive) -> bool {
+        self.proxy
+            .iter()
+            .all(|logs| !is_off(logs) && logs.iter().any(|other| other.args == log.args))
+    }
+
     fn add_logs(&mut self, server: &'a [Directive], logs: Level<'a>) {
-        if is_proxy(server) {
-            self.add_proxy(server, &logs);
-        } else if !may_be_proxy(server) && !is_off(&logs) {
-            self.others.extend(logs);
+        match Role::of(server) {
+            Role::Proxy => self.add_proxy(server, &logs),
+            Role::ProxyWithUnknownLogs => {}
+            Role::Other if is_off(&logs) => {}
+            Role::Other => self.others.extend(logs),
         }
     }
 
     fn add_ports(&mut self, server: &[Directive]) {
         if API_SERVERS.iter().any(|name| has_name(server, name)) {
             self.api_ports.extend(list_ports(server));
-        } else if may_be_proxy(server) {
+        } else if Role::of(server) != Role::Other {
             self.proxy_ports.extend(list_ports(server));
         }
     }
@@ -90,25 +103,37 @@ pub(super) fn from_settings<'a>(values: impl IntoIterator<Item = &'a str>) -> Ve
         .collect()
 }
 
-/// Whether a server runs Kong's proxy. A template may rename it, or keep its Lua code in a file.
-fn is_proxy(server: &[Directive]) -> bool {
-    let runs_kong = server.iter().any(|directive| {
-        directive.name.starts_with("access_by_lua")
-            && directive
-                .first()
-                .to_ascii_lowercase()
-                .contains("kong.access(")
-    });
-    let has_log = server
-        .iter()
-        .any(|directive| directive.name == "access_log");
-    runs_kong || (has_name(server, PROXY_SERVER) && has_log)
+/// What a `server` block is for.
+#[derive(PartialEq, Eq)]
+enum Role {
+    Proxy,
+    /// It has the proxy's name, but neither Kong's Lua code nor an `access_log`. These may be in an
+    /// included file that the agent cannot read.
+    ProxyWithUnknownLogs,
+    Other,
 }
 
-/// Also true for a server that only has the proxy's name. The rest of it may be in an unreadable
-/// file, so its logs are unknown.
-fn may_be_proxy(server: &[Directive]) -> bool {
-    is_proxy(server) || has_name(server, PROXY_SERVER)
+impl Role {
+    /// Checks both code and name, because a template may rename the proxy or move its Lua code.
+    fn of(server: &[Directive]) -> Self {
+        if server.iter().any(calls_kong_access) {
+            return Self::Proxy;
+        }
+        if !has_name(server, PROXY_SERVER) {
+            return Self::Other;
+        }
+        if server.iter().any(|directive| directive.name == "access_log") {
+            Self::Proxy
+        } else {
+            Self::ProxyWithUnknownLogs
+        }
+    }
+}
+
+/// Matches `access_by_lua_block { Kong.access() }`.
+fn calls_kong_access(directive: &Directive) -> bool {
+    let code = directive.first();
+    directive.name.starts_with("access_by_lua") && code.to_ascii_lowercase().contains("kong.access(")
 }
 
 fn has_name(server: &[Directive], name: &str) -> bool {

@@ -7,7 +7,7 @@
 //! server's *query command* to learn about the plugin. kctl sets that command to the keeper, so the
 //! query also starts the server.
 //!
-//! This file creates and reads the directory of a server, its *home*:
+//! This file reads the directory of a server, its *home*, which `setup` creates:
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
@@ -25,21 +25,22 @@ mod control;
 pub mod keeper;
 mod keeper_copy;
 mod output;
+mod setup;
+mod verify;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_host::directory_lock::lock_with_timeout;
-use kctl_host::durable::{make_directories, read_json, sync_directory};
+use kctl_host::durable::read_json;
 use kctl_host::rights::Rights;
 use kctl_host::{disk, guarded};
-use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
@@ -59,11 +60,10 @@ const ID_DIGITS: usize = 12;
 /// The names of further homes have this many digits of the digest, and then four random digits.
 /// All names are equally long, which matters because the path of a socket is limited.
 const SUCCESSOR_DIGEST_DIGITS: usize = 8;
-/// The kernel's limit for the path of a Unix socket.
-const MAX_SOCKET_PATH_BYTES: usize = 107;
-/// A start command that does nothing, because Kong 3.1 to 3.4 ignore a server without one. Kong
-/// restarts the command when it ends. Its output is closed, because an old worker that still reads
-/// the output would live for another ten seconds.
+/// A start command that does nothing, because Kong 3.1 to 3.4 ignore a server without one.
+///
+/// It sleeps, because Kong restarts a command that ends. It redirects its output, because a worker
+/// that is reading that output takes ten seconds longer to exit after a reload.
 pub(crate) const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
 /// The user of Kong's workers.
@@ -145,20 +145,24 @@ impl Server {
         }
     }
 
-    /// Returns the server in `home` if it belongs to the same release as this one. If `home` was
-    /// deleted, the digits of the digest in its name identify the release.
+    /// Returns the server in `home` if it has the same release and Lua directory as this one.
     pub fn sibling_at(&self, home: &Path) -> Option<Self> {
         let sibling = Self {
             id: home.file_name()?.to_str()?.to_owned(),
             ..self.clone()
         };
-        let is_of_release = match Self::load(home) {
-            Some(found) => found == sibling,
+        let is_in_same_lua_dir = sibling.home() == home;
+        if !is_in_same_lua_dir {
+            return None;
+        }
+        let has_same_release = match Self::load(home) {
+            Some(recorded) => recorded == sibling,
+            // The home was deleted, but its name still begins with digits of the release's digest.
             None => sibling
                 .id
                 .starts_with(&self.digest.hex()[..SUCCESSOR_DIGEST_DIGITS]),
         };
-        (is_of_release && sibling.home() == home).then_some(sibling)
+        has_same_release.then_some(sibling)
     }
 
     /// The server that is set up in `home`.
@@ -242,11 +246,11 @@ impl Server {
         let recorded_user = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
             .ok()?
             .user?;
-        // Root trusts the record only if root wrote it. Otherwise its author could name any user,
-        // so the server runs as that author.
+        // If this process is root and another user owns the record, that user could have named any
+        // account in it, even root. The server then runs as that owner instead.
         let author = file.metadata().ok()?;
-        let is_untrusted = Rights::new(author.uid(), author.gid()).drops_root();
-        if is_untrusted {
+        let is_less_privileged = Rights::new(author.uid(), author.gid()).drops_root();
+        if is_less_privileged {
             return Some(Rights::of_owner((author.uid(), author.gid())).into());
         }
         Some(recorded_user)
@@ -308,103 +312,6 @@ impl Server {
     /// is stored with the release.
     pub fn passive_query(&self) -> String {
         format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
-    }
-
-    /// Makes the home, or brings it up to date, durably. A running server gets other variables at
-    /// its next start. `user` is `None` for a Kong with the role `control_plane`, which needs the
-    /// plugin's schema but runs no server.
-    ///
-    /// # Errors
-    /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
-    pub fn set_up(
-        &self,
-        user: Option<&User>,
-        variables: &Variables,
-        prefix: &Path,
-    ) -> Result<(), Failure> {
-        if user.is_some() {
-            self.ensure_can_run()?;
-        }
-        if self.is_set_up() && self.user().as_ref() == user && self.variables() == *variables {
-            return Ok(());
-        }
-        self.write_home(user, variables, prefix)
-            .map_err(|error| disk::io_failure("cannot set up", &self.home(), &error))
-    }
-
-    fn ensure_can_run(&self) -> Result<(), Failure> {
-        // Every release in Go has the dump. Without it, all files are missing, which says nothing
-        // about the architecture.
-        if !self.executable().is_file() && self.files().join(DUMP_FILE).is_file() {
-            let message = format!(
-                "this release of {} has no executable for {}",
-                self.plugin,
-                Architecture::native_name()
-            );
-            return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
-        }
-        let socket = self.socket();
-        if socket.as_os_str().len() > MAX_SOCKET_PATH_BYTES {
-            let message = format!(
-                "the socket {} would have more than {MAX_SOCKET_PATH_BYTES} bytes; shorten \
-                 lua_dir or the plugin's name",
-                socket.display()
-            );
-            return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
-        }
-        Ok(())
-    }
-
-    fn write_home(
-        &self,
-        user: Option<&User>,
-        variables: &Variables,
-        prefix: &Path,
-    ) -> io::Result<()> {
-        let home = self.home();
-        // Only root can give files to another user.
-        let owner = if rustix::process::geteuid().is_root() {
-            user
-        } else {
-            None
-        };
-        let record = Record {
-            plugin: self.plugin.clone(),
-            digest: self.digest,
-            user: user.cloned(),
-            prefix: Some(prefix.to_owned()),
-        };
-
-        make_directories(&home)?;
-
-        // Give the working directory to the server's user. A new user starts with an empty one.
-        let has_other_user = self.user().map(|user| user.id) != user.map(|user| user.id);
-        if has_other_user && self.work_dir().exists() {
-            self.stop();
-            fs::remove_dir_all(self.work_dir())?;
-        }
-        make_directories(&self.work_dir())?;
-        fs::set_permissions(self.work_dir(), Permissions::from_mode(0o700))?;
-        chown(
-            self.work_dir(),
-            owner.map(|user| user.id),
-            owner.map(|user| user.group),
-        )?;
-
-        if !self.keeper().is_file() {
-            self.place_keeper()?;
-        }
-        replace(&home.join(VARIABLES_FILE), 0o400, |file| {
-            fchown(&*file, owner.map(|user| user.id), None)?;
-            file.write_all(&serde_json::to_vec(variables)?)
-        })?;
-        replace(&home.join(RECORD_FILE), 0o644, |file| {
-            file.write_all(&serde_json::to_vec(&record)?)
-        })?;
-
-        // The home and the directory of all homes may be new.
-        sync_directory(&self.lua_dir.join(HOMES_DIR))?;
-        sync_directory(&self.lua_dir)
     }
 }
 

@@ -60,31 +60,33 @@ pub fn main(args: &[OsString]) -> ExitCode {
         .and_then(|program| std::path::absolute(program).ok())
         .unwrap_or_default();
     let home = program.parent().unwrap_or(Path::new("/"));
-    let outcome = match (
-        Server::load(home),
-        args.get(1).and_then(|verb| verb.to_str()),
-    ) {
-        (Some(server), Some(QUERY)) => query(&server),
-        (Some(server), Some(DETACH)) => detach(&server),
-        (Some(server), Some(KEEP)) => keep(&server),
-        (Some(server), Some(STOP)) => {
-            server.stop();
-            Ok(())
-        }
-        (Some(_), _) => Err(io::Error::other(
-            "the only command for people is `stop`; an agent starts the server again",
-        )),
-        (None, _) => Err(io::Error::other(format!(
-            "cannot read {}; start the agent",
-            home.join(RECORD_FILE).display()
-        ))),
-    };
-    match outcome {
+    let subcommand = args.get(1).and_then(|word| word.to_str());
+    match run(home, subcommand) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _closed = writeln!(io::stderr(), "{PROGRAM}: {error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+fn run(home: &Path, subcommand: Option<&str>) -> io::Result<()> {
+    let Some(server) = Server::load(home) else {
+        let record = home.join(RECORD_FILE);
+        let message = format!("cannot read {}; start the agent", record.display());
+        return Err(io::Error::other(message));
+    };
+    match subcommand {
+        Some(QUERY) => query(&server),
+        Some(DETACH) => detach(&server),
+        Some(KEEP) => keep(&server),
+        Some(STOP) => {
+            server.stop();
+            Ok(())
+        }
+        _ => Err(io::Error::other(
+            "the only command for people is `stop`; an agent starts the server again",
+        )),
     }
 }
 
@@ -94,11 +96,11 @@ fn query(server: &Server) -> io::Result<()> {
         .start()
         .map_err(|failure| io::Error::other(failure.message))?;
 
-    // Move the server into Kong's control groups, because a command such as `kong migrations` may
-    // have started it.
+    // If a command such as `kong migrations` has started the server, systemd would end it with
+    // that command's login or unit. So move it into Kong's control groups.
     let kong_pid = match server.prefix().and_then(|prefix| ProcessTree::of(&prefix)) {
         Some(tree) => tree.master.pid,
-        // The caller may be a Kong that is starting, and this process is in its control groups.
+        // A Kong that is starting has no master yet, but this process inherits its control groups.
         None => std::process::id().cast_signed(),
     };
     // The agent makes the same call, and reports a failure.
@@ -191,14 +193,10 @@ fn keep(server: &Server) -> io::Result<()> {
             Err(error) => RunEnd::Exited(format!("cannot run {} ({error})", program.display())),
         };
 
-        // Stop for good once the home is deleted.
-        let RunEnd::Exited(exit_reason) = end else {
-            return Ok(());
-        };
-        if !has_home(server) {
-            return Ok(());
+        match end {
+            RunEnd::Exited(reason) if has_home(server) => output.record_exit(&reason),
+            RunEnd::Exited(_) | RunEnd::HomeDeleted => return Ok(()),
         }
-        output.record_exit(&exit_reason);
         sleep(MIN_RESTART_INTERVAL.saturating_sub(started_at.elapsed()));
     }
 }

@@ -14,7 +14,7 @@ use kctl_host::durable::{ensure_room, sync_directory};
 use parking_lot::Mutex;
 use rustix::process::{Signal, geteuid};
 
-use super::{Server, control, keeper, replace};
+use super::{Server, keeper, replace, verify};
 
 /// The running executable, even after an upgrade has replaced its file.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -87,7 +87,7 @@ fn is_own_copy(path: &Path) -> bool {
     if verified_copies.contains(&version) {
         return true;
     }
-    let is_equal = control::has_same_content(Path::new(OWN_PROGRAM), path).unwrap_or_default();
+    let is_equal = verify::has_same_content(Path::new(OWN_PROGRAM), path).unwrap_or_default();
     if is_equal {
         verified_copies.insert(version);
     }

@@ -131,9 +131,9 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Counts an exit, and stores `how` the server ended together with its last output.
-    pub fn record_exit(&self, how: &str) {
-        // The log may have been rotated between a panic and the exit.
+    /// Reads the output of this run. After a rotation, it begins in the older file, and the result
+    /// may include earlier runs.
+    fn read_run(&self) -> Vec<u8> {
         let may_have_rotated = self.run_start == 0;
         let mut output = if may_have_rotated {
             fs::read(self.rotated_log()).unwrap_or_default()
@@ -141,6 +141,12 @@ impl<'a> Output<'a> {
             Vec::new()
         };
         output.extend(self.tail(self.run_start));
+        output
+    }
+
+    /// Counts an exit, and stores `how` the server ended together with its last output.
+    pub fn record_exit(&self, how: &str) {
+        let output = self.read_run();
         let last = match find_exit_cause(&String::from_utf8_lossy(&output)) {
             Some(cause) => format!("{how}: {cause}"),
             None => how.to_owned(),
@@ -208,16 +214,29 @@ fn is_routine(line: &str) -> bool {
 }
 
 /// Finds `FILE.go:LINE` of the first frame of a stack trace that is not in Go's runtime.
+/// Each frame has two lines, the second of which begins with a tab:
+///
+/// ```text
+/// main.Config.Access({{0xc0, 0x6}}, 0xc0)
+///     /src/auth/main.go:41 +0x2b4
+/// ```
 fn find_plugin_frame<'a>(trace: &[&'a str]) -> Option<&'a str> {
-    // A frame has two lines: the function, and `<tab>PATH:LINE +0xOFFSET`.
-    trace.windows(2).find_map(|frame| {
-        let is_in_runtime = RUNTIME_FRAMES
-            .iter()
-            .any(|prefix| frame[0].starts_with(prefix));
-        let path = frame[1].strip_prefix('\t')?.split(" +0x").next()?;
-        let place = path.rsplit('/').next()?;
-        (!is_in_runtime && place.contains(".go:")).then_some(place)
-    })
+    let line_pairs = trace.iter().zip(trace.iter().skip(1));
+    line_pairs
+        .filter(|(function, _)| !is_in_runtime(function))
+        .find_map(|(_, &location)| parse_file_and_line(location))
+}
+
+fn is_in_runtime(function: &str) -> bool {
+    RUNTIME_FRAMES
+        .iter()
+        .any(|prefix| function.starts_with(prefix))
+}
+
+fn parse_file_and_line(location: &str) -> Option<&str> {
+    let path = location.strip_prefix('\t')?.split(" +0x").next()?;
+    let place = path.rsplit('/').next()?;
+    place.contains(".go:").then_some(place)
 }
 
 fn shorten(line: &str) -> String {

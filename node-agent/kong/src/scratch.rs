@@ -107,12 +107,11 @@ impl Scratch {
             return Ok(());
         }
         let mut users = vec![cli.identity.worker_rights(directive)];
-        // nginx may be built with another default user.
-        users.extend(
-            cli.node_prefix
-                .as_deref()
-                .and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()),
-        );
+        // That user may be wrong if nginx was built with another default. So also admit the user
+        // that the workers of the node's Kong really have.
+        if let Some(node_kong) = cli.node_prefix.as_deref().and_then(ProcessTree::of) {
+            users.extend(node_kong.workers_rights());
+        }
         self.directory
             .admit(&users)
             .map_err(|error| scratch_failure(&error))
@@ -173,31 +172,36 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let node_lmdb = find_absolute_lmdb_path(cli, conf, environment);
+        let Some(node_lmdb) = find_absolute_lmdb_path(cli, conf, environment) else {
+            return self.run_command(cli, command, conf, environment, limit).await;
+        };
+
         let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
-        if node_lmdb.is_some() {
-            environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
-        }
+        environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
+        let output = self.run_command(cli, command, conf, &environment, limit).await?;
 
+        self.rights
+            .act(|| self.replace_rendered(&scratch_lmdb, &node_lmdb))
+            .map_err(|error| scratch_failure(&error))?;
+        Ok(output)
+    }
+
+    /// Writes `conf` to a file, and runs `kong COMMAND -c FILE -p PREFIX`.
+    async fn run_command(
+        &self,
+        cli: &Cli,
+        command: &[&str],
+        conf: &[u8],
+        environment: &Environment,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
         let file = self.write("kong.conf", conf)?;
         let prefix = self.prefix();
         let file = file.to_string_lossy();
         let prefix = prefix.to_string_lossy();
-        let output = cli
-            .run(
-                &[command, &["-c", &file, "-p", &prefix]].concat(),
-                &environment,
-                limit,
-            )
-            .await?;
-
-        if let Some(node_lmdb) = node_lmdb {
-            self.rights
-                .act(|| self.replace_rendered(&scratch_lmdb, &node_lmdb))
-                .map_err(|error| scratch_failure(&error))?;
-        }
-        Ok(output)
+        let args = [command, &["-c", &file, "-p", &prefix]].concat();
+        cli.run(&args, environment, limit).await
     }
 
     /// Replaces `from` by `to` in the files that Kong has rendered here.
@@ -253,12 +257,7 @@ fn find_absolute_lmdb_path(cli: &Cli, conf: &[u8], environment: &Environment) ->
 )]
 pub fn remove_leftovers(prefix: &Path) {
     let directory_name_start = directory_name_start(prefix);
-    let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
-    let owners = [
-        Some(rustix::process::geteuid().as_raw()),
-        fs::metadata(prefix).ok().map(|metadata| metadata.uid()),
-        master,
-    ];
+    let owners = list_trusted_owners(prefix);
 
     let entries = fs::read_dir(std::env::temp_dir())
         .into_iter()
@@ -273,7 +272,7 @@ pub fn remove_leftovers(prefix: &Path) {
             continue;
         }
         let is_own_directory = fs::symlink_metadata(entry.path())
-            .is_ok_and(|metadata| metadata.is_dir() && owners.contains(&Some(metadata.uid())));
+            .is_ok_and(|metadata| metadata.is_dir() && owners.contains(&metadata.uid()));
         if !is_own_directory {
             continue;
         }
@@ -287,6 +286,14 @@ pub fn remove_leftovers(prefix: &Path) {
             );
         }
     }
+}
+
+/// The uids of the agent, of the owner of the node's `prefix`, and of its running master.
+fn list_trusted_owners(prefix: &Path) -> Vec<u32> {
+    let mut owners = vec![rustix::process::geteuid().as_raw()];
+    owners.extend(ProcessTree::of(prefix).map(|tree| tree.rights.user));
+    owners.extend(fs::metadata(prefix).map(|metadata| metadata.uid()));
+    owners
 }
 
 /// Kills the Kong that runs in the scratch prefix `prefix`, with all its children.

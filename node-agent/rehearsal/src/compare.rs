@@ -1,4 +1,5 @@
-//! Compares what the former and the new release of a plugin did with the same requests.
+//! Compares what the former and the new release of a plugin did with the same requests. A *run*
+//! is the record of what one temporary Kong, with one of the releases, did with all of them.
 //!
 //! | Step | Module |
 //! |---|---|
@@ -67,28 +68,43 @@ pub fn compare(
     let noise = Noise::find(plan, former);
     let mut verdict = Verdict::default();
     for (plugin, task) in tasks {
-        let upgrades = new.iter().filter_map(|new_run| {
-            Some(Upgrade {
-                plugin: plugin.as_str(),
-                intended: task.intended,
-                plan,
-                noise: &noise,
-                // Each new run is compared with the first former one. The others reveal noise.
-                former: former.first()?,
-                all_former_runs: former,
-                new: new_run,
-            })
-        });
-        let findings = upgrades
-            .map(|upgrade| examine(&upgrade))
-            .reduce(Findings::demote_unconfirmed_failures)
-            .unwrap_or_default();
-
+        let findings = examine_runs(plugin, task, plan, &noise, former, new);
         verdict.suspects.extend(findings.differing_requests());
         let report = report::condense(findings, plan, plugin);
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
+}
+
+/// Compares each run of the new release with the first run of the former one.
+///
+/// The result has the findings of the first new run. A failure among them becomes a warning unless
+/// the other new runs confirm it.
+fn examine_runs(
+    plugin: &PluginName,
+    task: &RehearsalTask,
+    plan: &Plan,
+    noise: &Noise,
+    former_runs: &[Run],
+    new_runs: &[Run],
+) -> Findings {
+    let Some(former) = former_runs.first() else {
+        return Findings::default();
+    };
+    let findings_by_run = new_runs.iter().map(|new| {
+        examine(&Upgrade {
+            plugin: plugin.as_str(),
+            intended: task.intended,
+            plan,
+            noise,
+            former,
+            all_former_runs: former_runs,
+            new,
+        })
+    });
+    findings_by_run
+        .reduce(Findings::demote_unconfirmed_failures)
+        .unwrap_or_default()
 }
 
 fn examine(upgrade: &Upgrade<'_>) -> Findings {

@@ -1,17 +1,14 @@
-//! Lets a scratch Kong use the node's own nginx configuration: a custom template, or files that
-//! kong.conf includes.
+//! Rewrites the node's nginx configuration for a *scratch Kong*: a second Kong in a temporary
+//! prefix, which tests a change before the running Kong gets it.
 //!
-//! Plugins may need its dictionaries and variables. But it also names ports, logs and caches of the
-//! running Kong, which a second one must not touch. So [`isolate`] inlines all includes, and
-//! rewrites or deletes each such directive.
+//! Plugins may need the dictionaries and variables of a custom template or an included file. But
+//! these also name ports, logs and caches of the running Kong, which a second one must not touch.
+//! So [`isolate`] inlines all includes, and rewrites or deletes each such directive.
 //!
-//! Kong's user can include any file, so call this module with Kong's rights.
+//! The [`Entrance`] is the listeners through which kctl reaches the scratch Kong. Those on ports
+//! demand a *secret* header, so that other local users cannot call them.
 //!
-//! A *scratch Kong* is a second Kong in a temporary prefix, which tests a change before the running
-//! Kong gets it.
-//!
-//! Its *entrance* is the listeners through which kctl reaches it. Those on ports demand a *secret*
-//! header, so that other local users cannot call them.
+//! Call this module with the rights of Kong's user, who could otherwise include a file of root.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -42,7 +39,7 @@ const LMDB_DIRECTIVES: [(&str, &str); 2] = [
 /// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx
 /// looks for them in a scratch prefix too.
 pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut user_files = Vec::new();
     let mut to_visit = vec![(prefix.join(MAIN), 0)];
     while let Some((file, depth)) = to_visit.pop() {
         for directive in nginx_conf::parse(&read(&file)) {
@@ -53,11 +50,8 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
             }
 
             let files = expand_glob(&prefix.join(path));
-            let is_inside = Path::new(path)
-                .components()
-                .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
-            if is_inside && !rendered::is_rendered_by_kong(path) {
-                found.extend(
+            if stays_inside_prefix(path) && !rendered::is_rendered_by_kong(path) {
+                user_files.extend(
                     files
                         .iter()
                         .filter_map(|file| Some(file.strip_prefix(prefix).ok()?.to_owned())),
@@ -68,7 +62,14 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
             }
         }
     }
-    found
+    user_files
+}
+
+/// Whether `path` is relative and has no `..`.
+fn stays_inside_prefix(path: &str) -> bool {
+    Path::new(path)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }
 
 fn read(path: &Path) -> String {
@@ -143,12 +144,15 @@ fn names_external_resource(directive: &str) -> bool {
         directive,
         "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
     );
-    let names_directory = directive.ends_with("_cache_path") || directive.ends_with("_temp_path");
     let ends_with_resource = matches!(
         directive.rsplit('_').next(),
         Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url")
     );
-    is_known || names_directory || ends_with_resource || directive.starts_with("exec_")
+    is_known || names_directory(directive) || ends_with_resource || directive.starts_with("exec_")
+}
+
+fn names_directory(directive: &str) -> bool {
+    directive.ends_with("_cache_path") || directive.ends_with("_temp_path")
 }
 
 /// What to do with one directive.
@@ -211,35 +215,40 @@ impl Isolation<'_> {
             "error_log" => set_value("logs/error.log notice"),
             "access_log" => set_value("off"),
             "lmdb_environment_path" => set_value("dbless.lmdb"),
-            _ if name.ends_with("_cache_path") || name.ends_with("_temp_path") => {
-                let path = self.allocate_path();
-                match directive.args.get(1..) {
-                    Some(options) => set_value(&format!("{path} {}", options.join(" "))),
-                    None => Rewrite::Keep,
-                }
-            }
-            // Delete any other directive that names a file or a peer. The head of a block stays,
-            // because its closing brace does.
-            _ if names_external_resource(name) && has_path_or_address(directive) && !is_block => {
-                Rewrite::Delete
-            }
+            _ if names_directory(name) => self.move_directory(directive),
+            // Deleting the head of a block would leave its closing brace behind.
+            _ if is_block => Rewrite::Keep,
+            _ if names_external_resource(name) && has_path_or_address(directive) => Rewrite::Delete,
             _ => Rewrite::Keep,
         }
     }
 
+    /// Points a directive such as `proxy_cache_path DIRECTORY OPTION…` into the scratch prefix.
+    fn move_directory(&mut self, directive: &Directive) -> Rewrite {
+        let path = self.allocate_path();
+        let Some((_node_path, options)) = directive.args.split_first() else {
+            return Rewrite::Keep;
+        };
+        Rewrite::Replace(format!("{} {path} {};", directive.name, options.join(" ")))
+    }
+
+    /// The rewritten text of all files that `include PATTERN` names.
     fn inline_include(&mut self, pattern: &str, depth: usize) -> String {
-        // A template may name Kong's own files by their path in the real prefix.
-        let scratch_copy = pattern
-            .rsplit('/')
-            .next()
-            .filter(|name| rendered::is_rendered_by_kong(name))
-            .map(|name| self.scratch.join(name))
-            .filter(|path| path.is_file());
-        let pattern = scratch_copy.unwrap_or_else(|| self.scratch.join(pattern));
+        let pattern = self
+            .find_scratch_copy(pattern)
+            .unwrap_or_else(|| self.scratch.join(pattern));
         expand_glob(&pattern)
             .iter()
             .map(|file| self.rewrite_file(file, depth + 1))
             .collect()
+    }
+
+    /// A template may include a file that Kong renders by its path in the real prefix, such as
+    /// `/usr/local/kong/nginx-kong.conf`. Returns the file of that name in the scratch prefix.
+    fn find_scratch_copy(&self, path: &str) -> Option<PathBuf> {
+        let name = path.rsplit('/').next()?;
+        let copy = self.scratch.join(name);
+        (rendered::is_rendered_by_kong(name) && copy.is_file()).then_some(copy)
     }
 
     /// Guards the scratch Kong's HTTP listeners with the secret, and deletes those of the node.

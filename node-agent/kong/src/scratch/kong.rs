@@ -3,9 +3,11 @@
 //! If the node has nginx directives of its own, they are first rewritten so that they touch nothing
 //! of the running Kong (invariant I20 in ARCHITECTURE.md).
 //!
-//! Its *entrance* is how kctl reaches it. For a preflight, these are ports on loopback, which
-//! demand a *secret* header so that other local users cannot call them. For a rehearsal, it is a
-//! Unix socket.
+//! Its *entrance* is how kctl reaches it:
+//!
+//! - A *preflight* tests that the plugins load. It uses ports on loopback, which demand a *secret*
+//!   header so that other local users cannot call them.
+//! - A *rehearsal* sends requests through the plugins. It uses a Unix socket.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -79,31 +81,45 @@ impl<'a> ScratchKong<'a> {
 
     /// Whether nginx's configuration must be rewritten, because Kong's settings are not enough.
     fn needs_isolation(&self, settings: &Settings) -> bool {
+        // The node's own directives may name ports and files of the running Kong.
+        if self.cli.template.is_some() || settings.nginx_needs_isolation {
+            return true;
+        }
+        // The secret is usually checked by an injected directive (`nginx_admin_…` in kong.conf).
         let dialect = &self.launcher.dialect;
-        // An old Kong has no setting that can carry the secret, so the rewrite adds it. That takes
-        // `kong prepare`, which the oldest versions lack.
-        let has_prepare_command = dialect.reload_method == ReloadMethod::Reload;
-        let needs_rewrite_for_secret = has_prepare_command && !dialect.can_inject_directives();
-        self.cli.template.is_some() || settings.nginx_needs_isolation || needs_rewrite_for_secret
+        if dialect.can_inject_directives() {
+            return false;
+        }
+        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which only the
+        // versions with this reload method have.
+        dialect.reload_method == ReloadMethod::Reload
     }
 
     /// Renders an isolated configuration for nginx that listens on the entrance.
     async fn render_with_entrance(&mut self) -> Result<String, Failure> {
         let nginx_conf = self.render_isolated().await?;
-        let has_needed_lua_path = match self.entrance {
-            Entrance::Ports(..) => true,
-            // A rehearsal's Kong must load the module in the scratch directory that confines it.
-            Entrance::ProxySocket => {
-                nginx_conf.contains(&*self.scratch.lua_path().to_string_lossy())
-            }
-        };
-        if has_needed_lua_path && nginx_conf.contains(&self.entrance.address()) {
+        if self.has_required_settings(&nginx_conf) {
             return Ok(nginx_conf);
         }
 
-        // The node's template ignores a setting, so fall back to Kong's own template.
+        // Fall back from the node's template to Kong's own.
         self.cli.template = None;
         self.render_isolated().await
+    }
+
+    /// Whether `nginx_conf` has the listener and the Lua path that kctl has set in kong.conf. A
+    /// custom template may have fixed values in their place.
+    fn has_required_settings(&self, nginx_conf: &str) -> bool {
+        if !nginx_conf.contains(&self.entrance.address()) {
+            return false;
+        }
+        match self.entrance {
+            Entrance::Ports(..) => true,
+            // Only a rehearsal needs the Lua path: it loads a module from the scratch directory.
+            Entrance::ProxySocket => {
+                nginx_conf.contains(&*self.scratch.lua_path().to_string_lossy())
+            }
+        }
     }
 
     /// Lets Kong render nginx's configuration, and returns it rewritten. Reads the

@@ -149,7 +149,7 @@ impl<'a> PreflightRunner<'a> {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
         };
-        // Neither failure says that a plugin does not load, so `current` cannot explain it.
+        // Testing `current` helps only if a plugin has failed to load. These codes mean otherwise.
         if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
             return Err(failure);
         }
@@ -166,26 +166,17 @@ impl<'a> PreflightRunner<'a> {
         Err(failure)
     }
 
-    /// A quicker test for self-contained releases. It skips bundled plugins and the system's
-    /// CA certificates, which take most of a start. Returns `None` if [`Self::test_change`] has to
-    /// decide.
+    /// A shortcut for releases that need no other plugin. It skips the bundled plugins and the
+    /// system's CA certificates, which take most of a start.
+    ///
+    /// Returns `Some` with a final verdict. Returns `None` if the shortcut is impossible or has
+    /// failed; the caller then runs the full [`Self::test_change`].
     pub async fn test_without_bundled_plugins(
         &self,
         conf: &[u8],
         wanted: &WantedPlugins,
     ) -> Option<Result<Checked, Failure>> {
-        // Kong would reject the bundled plugins' entities in the node's file or database.
-        if self.declarative_file.is_some()
-            || self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase
-        {
-            return None;
-        }
-        // A managed plugin may replace a bundled one.
-        let kept = wanted.listed.keys().map(ToString::to_string).collect();
-        let settings = Settings::new(&self.launcher, conf)
-            .ok()?
-            .with_fewer_bundled_plugins(kept)?
-            .without_system_authorities();
+        let settings = self.build_reduced_settings(conf, wanted)?;
         match self.run_checks(&settings).await {
             Ok(checked) => Some(Ok(checked)),
             // A hang has used up the time limit, and the full test would wait that long again.
@@ -193,6 +184,21 @@ impl<'a> PreflightRunner<'a> {
             // What this test leaves out may have caused the failure, so the full test decides.
             Err(_) => None,
         }
+    }
+
+    /// The settings for that shortcut; `None` if this node cannot take it.
+    fn build_reduced_settings(&self, conf: &[u8], wanted: &WantedPlugins) -> Option<Settings> {
+        // Without the bundled plugins, Kong would reject their entities.
+        let reads_node_entities = self.declarative_file.is_some()
+            || self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase;
+        if reads_node_entities {
+            return None;
+        }
+        // A plugin that kctl manages may have the name of a bundled one, and must stay.
+        let plugins_to_keep = wanted.listed.keys().map(ToString::to_string).collect();
+        let full = Settings::new(&self.launcher, conf).ok()?;
+        let reduced = full.with_fewer_bundled_plugins(plugins_to_keep)?;
+        Some(reduced.without_system_authorities())
     }
 
     /// Returns Kong's error if it is certain that the node's `current` kong.conf does not load.

@@ -22,7 +22,7 @@ mod stub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_rehearsal::compare::{ROUNDS, compare};
+use kctl_rehearsal::compare::{ROUNDS, Verdict, compare};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Need, Run};
 use kctl_shared::name::PluginName;
@@ -85,7 +85,17 @@ pub enum Side {
 #[derive(Debug)]
 pub struct Comparison {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
+    /// The first run of the new release.
     pub new_run: Run,
+}
+
+impl Comparison {
+    fn new(verdict: Verdict, mut new_runs: Vec<Run>) -> Self {
+        Self {
+            reports: verdict.reports,
+            new_run: new_runs.swap_remove(0),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -100,8 +110,8 @@ impl Rehearser<'_> {
     /// Starts a Kong, and sends each request once.
     pub async fn run_once(&self, setup: &Setup, requests: &[Request]) -> Result<Run, StartError> {
         let rounds = 1;
-        self.run_and_stop(None, setup, &Schedule::new(requests, rounds))
-            .await
+        let schedule = Schedule::new(requests, rounds);
+        self.run_and_stop(setup, &schedule).await
     }
 
     /// Rehearses the upgrade of the plugins in `tasks`.
@@ -115,41 +125,35 @@ impl Rehearser<'_> {
         plan: &Plan,
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<Comparison, (Side, StartError)> {
-        let usual = Schedule::new(&plan.requests, ROUNDS);
-        // The former Kong stays for its second run. So if memory is short, it starts last.
-        let (new_result, former_result) = self
-            .run_both(
-                self.run_and_stop(None, new, &usual),
-                self.run(None, former, &usual),
-            )
-            .await;
-        let (former_kong, former_run) = former_result.map_err(|error| (Side::Former, error))?;
+        let schedule = Schedule::new(&plan.requests, ROUNDS);
+        // The former Kong keeps running, in case it is needed again. So it goes last: if memory
+        // allows only one Kong, the new one has stopped by then.
+        let run_new = self.run_and_stop(new, &schedule);
+        let run_former = self.start_and_run(former, &schedule);
+        let (new_result, former_result) = self.run_both(run_new, run_former).await;
+        let (former_kong, former_run) = former_result.map_err(blame_former)?;
         let mut former_runs = vec![former_run];
-        let mut new_runs = vec![new_result.map_err(|error| (Side::New, error))?];
-        let mut verdict = compare(plan, tasks, &former_runs, &new_runs);
+        let mut new_runs = vec![new_result.map_err(blame_new)?];
+        let first_verdict = compare(plan, tasks, &former_runs, &new_runs);
 
-        let seem_to_differ = !verdict.suspects.is_empty() || verdict.has_failures();
-        if seem_to_differ {
-            // `suspects` are the requests whose results seem to differ.
-            let thorough = usual.repeating(&verdict.suspects);
-            let rerun_former = self.run_and_stop(Some(former_kong), former, &thorough);
-            let rerun_new = async {
-                if !verdict.has_failures() {
-                    return Ok(None);
-                }
-                self.run_and_stop(None, new, &usual).await.map(Some)
-            };
-            let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
-            former_runs.push(former_result.map_err(|error| (Side::Former, error))?);
-            new_runs.extend(new_result.map_err(|error| (Side::New, error))?);
-            verdict = compare(plan, tasks, &former_runs, &new_runs);
-        } else {
+        let differing_requests = &first_verdict.suspects;
+        if differing_requests.is_empty() && !first_verdict.has_failures() {
             former_kong.stop().await;
+            return Ok(Comparison::new(first_verdict, new_runs));
         }
-        Ok(Comparison {
-            reports: verdict.reports,
-            new_run: new_runs.swap_remove(0),
-        })
+
+        let with_repeats = schedule.repeating(differing_requests);
+        let rerun_former = self.rerun_and_stop(former_kong, former, &with_repeats);
+        if first_verdict.has_failures() {
+            let rerun_new = self.run_and_stop(new, &schedule);
+            let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
+            former_runs.push(former_result.map_err(blame_former)?);
+            new_runs.push(new_result.map_err(blame_new)?);
+        } else {
+            former_runs.push(rerun_former.await.map_err(blame_former)?);
+        }
+        let verdict = compare(plan, tasks, &former_runs, &new_runs);
+        Ok(Comparison::new(verdict, new_runs))
     }
 
     /// Runs two Kongs at the same time, if there is memory for both.
@@ -161,39 +165,49 @@ impl Rehearser<'_> {
         }
     }
 
-    /// Sends the requests to a Kong with empty caches. `used` is an earlier Kong of the same setup,
-    /// which is reloaded if possible, because that is quicker than a start.
-    async fn run(
+    /// Starts a Kong, sends the requests, and leaves it running.
+    async fn start_and_run(
         &self,
-        used: Option<RehearsalKong>,
         setup: &Setup,
         schedule: &Schedule<'_>,
     ) -> Result<(RehearsalKong, Run), StartError> {
         // Boxed, because the futures of all callers would grow with it.
         Box::pin(async {
-            let renewed = match used {
-                Some(kong) => kong.renew().await,
-                None => None,
-            };
-            let mut kong = match renewed {
-                Some(kong) => kong,
-                None => RehearsalKong::start(self, setup).await?,
-            };
+            let mut kong = RehearsalKong::start(self, setup).await?;
             let run = schedule.send_to(&mut kong).await;
             Ok((kong, run))
         })
         .await
     }
 
-    /// Like [`Self::run`], and then stops the Kong. Without a `used` Kong, both start a new one.
-    async fn run_and_stop(
-        &self,
-        used: Option<RehearsalKong>,
-        setup: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<Run, StartError> {
-        let (kong, run) = self.run(used, setup, schedule).await?;
+    /// Starts a Kong, sends the requests, and stops it.
+    async fn run_and_stop(&self, setup: &Setup, schedule: &Schedule<'_>) -> Result<Run, StartError> {
+        let (kong, run) = self.start_and_run(setup, schedule).await?;
         kong.stop().await;
         Ok(run)
     }
+
+    /// As [`Self::run_and_stop`], but reuses `kong` if it can be reloaded. A reload empties its
+    /// caches, and is quicker than a start.
+    async fn rerun_and_stop(
+        &self,
+        kong: RehearsalKong,
+        setup: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<Run, StartError> {
+        let Some(mut kong) = Box::pin(kong.renew()).await else {
+            return self.run_and_stop(setup, schedule).await;
+        };
+        let run = Box::pin(schedule.send_to(&mut kong)).await;
+        kong.stop().await;
+        Ok(run)
+    }
+}
+
+fn blame_former(error: StartError) -> (Side, StartError) {
+    (Side::Former, error)
+}
+
+fn blame_new(error: StartError) -> (Side, StartError) {
+    (Side::New, error)
 }

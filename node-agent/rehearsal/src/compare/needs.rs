@@ -5,7 +5,8 @@
 //! The functions return the need in words, such as "my-auth needs the network".
 //!
 //! An *exchange* is one request on its way through Kong. A *round* pairs the exchanges of the
-//! former and the new release for the same request.
+//! former and the new release for the same request. Its outcome is a *failure* if the client got a
+//! 5xx or no answer.
 
 use std::collections::BTreeMap;
 
@@ -76,6 +77,16 @@ struct Outcomes {
     new: Outcome,
 }
 
+impl Outcomes {
+    fn repeat(&self, earlier: &Self) -> bool {
+        // For example, the new release answers 503 again.
+        let is_same_failure = self.new.is_failure() && self.new == earlier.new;
+        // For example, 200 has become 401 again.
+        let is_same_change = self.former != self.new && self == earlier;
+        is_same_failure || is_same_change
+    }
+}
+
 impl EarlierNeeds {
     pub fn remember(&mut self, former: Outcome, new: Outcome, need: &str) {
         self.0.insert(Outcomes { former, new }, need.to_owned());
@@ -83,10 +94,8 @@ impl EarlierNeeds {
 
     /// Finds a need that has led to the same failure, or to the same change.
     pub fn recall(&self, former: Outcome, new: Outcome) -> Option<String> {
-        self.0.iter().find_map(|(earlier, need)| {
-            let is_same_failure = new.is_failure() && earlier.new == new;
-            let is_same_change = former != new && *earlier == Outcomes { former, new };
-            (is_same_failure || is_same_change).then(|| need.clone())
-        })
+        let outcomes = Outcomes { former, new };
+        let (_, need) = self.0.iter().find(|(earlier, _)| outcomes.repeat(earlier))?;
+        Some(need.clone())
     }
 }

@@ -4,6 +4,9 @@
 //!
 //! What varies for one request is ignored for all, because the few answers to another request may
 //! be equal by chance.
+//!
+//! A *run* is the record of one temporary Kong. It gets every request once in each *round*, and an
+//! *exchange* is what it did with one request on one such occasion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,15 +36,15 @@ impl Noise {
                 .iter()
                 .map(|run| run.exchanges_of(position).iter().collect())
                 .collect();
+            noise.learn(&as_sent, plugin);
+
+            // If another plugin such as `key-auth` has answered, the request was also sent with
+            // that plugin turned off. These answers differ on purpose, so examine them separately.
             let bypassed: Vec<Series> = as_sent
                 .iter()
                 .map(|series| take_bypasses(series, plugin))
                 .collect();
-            // Learn from both views apart, because turning a plugin off changes answers on purpose.
-            for series_by_run in [as_sent, bypassed] {
-                noise.learn_outcomes(&series_by_run, plugin);
-                noise.learn_details(&series_by_run.concat(), plugin);
-            }
+            noise.learn(&bypassed, plugin);
         }
         noise
     }
@@ -61,13 +64,19 @@ impl Noise {
         self.intermittent_details.contains(detail)
     }
 
+    fn learn(&mut self, series_by_run: &[Series], plugin: &str) {
+        self.learn_outcomes(series_by_run, plugin);
+        self.learn_details(&series_by_run.concat(), plugin);
+    }
+
     fn learn_outcomes(&mut self, series_by_run: &[Series], plugin: &str) {
         let runs: Vec<Vec<Outcome>> = series_by_run
             .iter()
             .map(|series| list_outcomes(series, plugin))
             .collect();
         let runs_disagree = (0..ROUNDS).any(|round| disagree_in_round(&runs, round));
-        // A single switch is not chance: a limit was used up, or a cache was filled.
+        // 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used
+        // up, or a cache was filled.
         let switches_often = runs.iter().any(|run| count_switches(run) > 1);
         if runs_disagree || switches_often {
             self.random_outcomes

@@ -36,8 +36,8 @@ pub(super) fn condense(findings: Findings, plan: &Plan, plugin: &PluginName) -> 
     }
 }
 
-/// Counts the rehearsed configurations. A *sample* stands for several equal ones, and counts if
-/// none of its requests is a gap.
+/// Counts the rehearsed configurations. Of several equal ones, the plan tests only one, their
+/// *sample*. All of them count as rehearsed if none of the sample's requests is a gap.
 fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32 {
     let samples: BTreeSet<_> = plan
         .requests
@@ -65,19 +65,28 @@ fn merge_differences(mut findings: Vec<Finding>) -> Vec<Difference> {
         .collect()
 }
 
-/// Returns the lines for one change. A finding without a line of its own counts as a repeat.
+/// Returns the lines for findings that all have the same change. A finding without a line of its
+/// own is counted in the `repeats` of the last line.
 fn merge_equal_changes(findings: &[Finding]) -> Vec<Difference> {
     let mut lines = Vec::<Difference>::new();
     for finding in findings {
-        let is_new_place = lines.iter().all(|line| line.place != finding.place);
-        let gets_further_line =
-            finding.change.is_failure() && is_new_place && lines.len() < MAX_ROUTES_OF_FAILURE;
-        match lines.last_mut() {
-            Some(last) if !gets_further_line => last.repeats += 1,
-            _ => lines.push(write_line(finding)),
+        if gets_own_line(finding, &lines) {
+            lines.push(write_line(finding));
+        } else if let Some(last) = lines.last_mut() {
+            last.repeats += 1;
         }
     }
     lines
+}
+
+fn gets_own_line(finding: &Finding, earlier_lines: &[Difference]) -> bool {
+    let max_lines = if finding.change.is_failure() {
+        MAX_ROUTES_OF_FAILURE
+    } else {
+        1
+    };
+    let is_new_place = earlier_lines.iter().all(|line| line.place != finding.place);
+    is_new_place && earlier_lines.len() < max_lines
 }
 
 fn write_line(finding: &Finding) -> Difference {

@@ -6,6 +6,8 @@
 //!    without a key, the run repeats the request with that plugin turned off.
 //! 3. Decide whether this has tested the plugin. If not, the report gets a *gap*: a line that says
 //!    "not rehearsed, because …".
+//!
+//! Each request is sent several times. A *round* pairs what both releases did on one such occasion.
 
 use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
@@ -38,7 +40,7 @@ struct Comparison<'a> {
     label: RequestLabel,
     /// Each time that both releases got the request.
     rounds: Vec<Round<'a>>,
-    /// The rounds without those in which a run ended before it could send a bypass that was due.
+    /// The rounds that need no bypass, or have it. A hang or the time limit can prevent a bypass.
     finished_rounds: Vec<Round<'a>>,
 }
 
@@ -100,13 +102,17 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Finds a denied request that now passes while a plugin cannot reach, say, its identity
-    /// provider. The real Kong can reach it, but users should know what an outage would do.
+    /// Finds a plugin that now *fails open*: it cannot reach, say, its identity provider, and lets
+    /// a request pass that the former release denied.
+    ///
+    /// The rehearsal has no network, so this may not happen in the real Kong. It still deserves a
+    /// warning, because it shows what an outage would do.
     fn find_fail_open(&self) -> Option<Change> {
         let round = *self.rounds.first()?;
-        let was_cut_off = needs::find_in_round(self.upgrade, round).is_some();
+        let lacked_resource = needs::find_in_round(self.upgrade, round).is_some();
         let change = severity::rate(self.upgrade, self.request, round);
-        (was_cut_off && change.kind == DifferenceKind::Opened).then_some(change)
+        let now_passes = change.kind == DifferenceKind::Opened;
+        (lacked_resource && now_passes).then_some(change)
     }
 
     /// Step 2: compares the request's bypass; `None` if it has none. No client can turn a plugin
@@ -162,6 +168,7 @@ impl<'a> Comparison<'a> {
         if !calls.any(|call| call.plugin == upgrade.plugin) {
             return Some(format!("Kong does not call {} for it", upgrade.plugin));
         }
+        // A generated request has a `sample`, which names the route that it is meant for.
         if let Some(sample) = self.request.sample()
             && let Some(matched_route) = &former.route_id
             && *matched_route != sample.route_id

@@ -73,8 +73,8 @@ impl<'a> Judge<'a> {
     }
 
     fn compare_outcomes(&mut self, round: Round<'_>) -> Outcomes {
-        // This comes before the needs: Kong has not called the new release in time to check the
-        // request, so no need of that release explains why it passes.
+        // For example, the new release has lost its `access` handler. A missing network cannot
+        // cause that, so check it before looking for needs.
         if has_stopped_checking(self.upgrade.plugin, round) {
             return Outcomes::Different;
         }

@@ -18,6 +18,7 @@ use super::PreflightRunner;
 use crate::admin_api::AdminApi;
 use crate::admin_api::listen::Endpoint;
 use crate::admin_api::secret::Secret;
+use crate::conf::inheritance::ScratchConfig;
 use crate::logs::error_log::LoggedError;
 use crate::logs::kong_messages::quote;
 use crate::logs::load_errors::{find_init_failure, find_runtime_error};
@@ -51,13 +52,7 @@ impl PreflightRunner<'_> {
     async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
         let listeners = Listeners::on_free_ports()?;
         let secret = Secret::generate();
-        let mut config = settings.for_boot(&listeners);
-        if self.launcher.dialect.can_inject_directives() {
-            for server in ["admin", "status", "proxy"] {
-                let (key, value) = secret.setting(server);
-                config.set(&key, value);
-            }
-        }
+        let config = self.build_boot_config(settings, &listeners, &secret);
         let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
         let api = AdminApi::new(endpoint, self.launcher.timeout).with_secret(secret.clone());
 
@@ -72,7 +67,36 @@ impl PreflightRunner<'_> {
         let no_seal = None;
         kong.start(no_seal).await?;
 
-        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.launcher.timeout).await;
+        self.examine(&kong, scratch, &api).await
+    }
+
+    /// The settings of a Kong that listens on `listeners`, and demands `secret` there.
+    fn build_boot_config(
+        &self,
+        settings: &Settings,
+        listeners: &Listeners,
+        secret: &Secret,
+    ) -> ScratchConfig {
+        let mut config = settings.for_boot(listeners);
+        // For an older Kong, `ScratchKong::prepare` writes the secret into nginx's configuration.
+        if self.launcher.dialect.can_inject_directives() {
+            for server in ["admin", "status", "proxy"] {
+                let (key, value) = secret.setting(server);
+                config.set(&key, value);
+            }
+        }
+        config
+    }
+
+    /// Checks that the started Kong answers, accepts the existing configurations, and has
+    /// initialized its worker.
+    async fn examine(
+        &self,
+        kong: &ScratchKong<'_>,
+        scratch: &Scratch,
+        api: &AdminApi,
+    ) -> Result<(), Failure> {
+        let first_answer = wait_for_admin_api(api, &scratch.prefix(), self.launcher.timeout).await;
         let logged_errors = kong.read_error_log();
         let init_failure = find_init_failure(&logged_errors);
         if let Err(failure) = first_answer {
@@ -82,19 +106,15 @@ impl PreflightRunner<'_> {
         }
 
         if let Some((schema_store, plugins)) = self.save_schemas {
-            schema_store.learn(&api, plugins).await;
+            schema_store.learn(api, plugins).await;
         }
-        let validation = self.validate_existing_configs(&api).await;
-        // A rejected configuration is reported first. The caller may tolerate a failed
-        // `init_worker`, and would then never learn of the configuration.
-        if let Err(failure) = &validation
-            && failure.code == Code::CONFIG_BREAKS
-        {
-            return validation;
-        }
-        match init_failure {
-            Some(failure) => Err(failure),
-            None => validation,
+        let validation = self.validate_existing_configs(api).await;
+        match (validation, init_failure) {
+            // A rejected configuration comes first. The caller may tolerate a failed `init_worker`,
+            // and would then never learn of the configuration.
+            (Err(rejection), _) if rejection.code == Code::CONFIG_BREAKS => Err(rejection),
+            (_, Some(init_failure)) => Err(init_failure),
+            (validation, None) => validation,
         }
     }
 

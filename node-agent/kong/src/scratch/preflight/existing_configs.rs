@@ -103,6 +103,7 @@ impl ExistingConfigs {
     ) -> Result<Option<Rejection>, Failure> {
         let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
         let mut errors = api.validate(&body).await?;
+        // `body` lacks the hidden fields, so Kong may wrongly report them as missing.
         errors.retain(|field, _| !self.is_hidden(&entity.id, field));
         if errors.is_empty() {
             return Ok(None);
@@ -122,16 +123,7 @@ impl ExistingConfigs {
 
     async fn describe(&self, rejections: &[Rejection]) -> String {
         let mut descriptions = Vec::new();
-        let mut reasons = BTreeSet::new();
-        for Rejection { body, id, reason } in rejections {
-            // Quote the first `MAX_NAMED` rejections. After these, only a new reason tells the user
-            // more.
-            let is_new_reason = reasons.insert(reason);
-            let limit = if is_new_reason { MAX_QUOTED } else { MAX_NAMED };
-            if descriptions.len() >= limit {
-                continue;
-            }
-
+        for Rejection { body, id, reason } in select_examples(rejections) {
             let scope = match &self.node_api {
                 Some(api) => api.scope_of(body).await,
                 None => body.as_object().map(live_scope).unwrap_or_default(),
@@ -168,8 +160,28 @@ impl ExistingConfigs {
     }
 }
 
+/// The rejections that an error quotes: the first few, and then only those with a new reason.
+fn select_examples(rejections: &[Rejection]) -> Vec<&Rejection> {
+    let mut examples = Vec::new();
+    let mut reasons = BTreeSet::new();
+    for rejection in rejections {
+        let is_new_reason = reasons.insert(&rejection.reason);
+        let is_among_first = examples.len() < MAX_NAMED;
+        if is_among_first || is_new_reason {
+            examples.push(rejection);
+        }
+    }
+    examples.truncate(MAX_QUOTED);
+    examples
+}
+
 /// The configurations as a declarative file, with a placeholder for each entity that they are
-/// attached to.
+/// attached to, so that Kong can resolve the reference:
+///
+/// ```text
+/// { "plugins": [{ "id": "p1", "name": "my-auth", "config": {…}, "route": "r1" }],
+///   "routes":  [{ "id": "r1", "paths": ["/"] }] }
+/// ```
 pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();

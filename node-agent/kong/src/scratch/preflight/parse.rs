@@ -21,7 +21,7 @@ use crate::phrases;
 use crate::scratch::Scratch;
 use crate::scratch::settings::Settings;
 
-/// The result of the command, with its message if it failed.
+/// The result of the whole check, with Kong's message if it failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseOutcome {
     Passed,
@@ -31,45 +31,50 @@ pub(super) enum ParseOutcome {
     PluginsRejected(String),
 }
 
+/// The result of one run of the command.
+enum FileVerdict {
+    Accepted,
+    Rejected(String),
+}
+
 impl PreflightRunner<'_> {
     /// Runs the parse check. An error means that it could not run.
     pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
         let scratch = Scratch::new(self.launcher.prefix, self.launcher.cli)?;
         let conf_path = scratch.write("kong.conf", &config.conf)?;
 
-        let mut configs_error = None;
+        let mut outcome_if_plugins_load = ParseOutcome::Passed;
         if let Some(file) = self.provide_configs_file(&scratch)? {
-            configs_error = self
-                .find_parse_error(&file, &conf_path, &scratch, config)
-                .await?;
-            if configs_error.is_none() {
-                return Ok(ParseOutcome::Passed);
+            match self.parse_file(&file, &conf_path, &scratch, config).await? {
+                FileVerdict::Accepted => return Ok(ParseOutcome::Passed),
+                FileVerdict::Rejected(reason) => {
+                    outcome_if_plugins_load = ParseOutcome::ConfigsRejected(reason);
+                }
             }
         }
 
-        let empty_text = format!(
-            "_format_version: \"{}\"\n",
-            self.launcher.dialect.format_version
-        );
-        let empty_file = scratch.write("empty.yml", empty_text.as_bytes())?;
-        let plugins_error = self
-            .find_parse_error(&empty_file, &conf_path, &scratch, config)
-            .await?;
-        Ok(match (plugins_error, configs_error) {
-            (Some(reason), _) => ParseOutcome::PluginsRejected(reason),
-            (None, Some(reason)) => ParseOutcome::ConfigsRejected(reason),
-            (None, None) => ParseOutcome::Passed,
-        })
+        // Kong rejects an empty file only if the plugins do not load.
+        let file = self.write_empty_file(&scratch)?;
+        match self.parse_file(&file, &conf_path, &scratch, config).await? {
+            FileVerdict::Accepted => Ok(outcome_if_plugins_load),
+            FileVerdict::Rejected(reason) => Ok(ParseOutcome::PluginsRejected(reason)),
+        }
     }
 
-    /// Runs `kong config parse FILE`, and returns its message if it rejects the file.
-    async fn find_parse_error(
+    fn write_empty_file(&self, scratch: &Scratch) -> Result<PathBuf, Failure> {
+        let version = &self.launcher.dialect.format_version;
+        let text = format!("_format_version: \"{version}\"\n");
+        scratch.write("empty.yml", text.as_bytes())
+    }
+
+    /// Runs `kong config parse FILE`.
+    async fn parse_file(
         &self,
         file: &Path,
         conf: &Path,
         scratch: &Scratch,
         config: &ScratchConfig,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<FileVerdict, Failure> {
         // All nodes of a group run this at the same moment. A low priority keeps it from slowing
         // down the requests of Kong's clients.
         let cli = Cli {
@@ -86,9 +91,9 @@ impl PreflightRunner<'_> {
 
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         if output.succeeded() && output.stdout.contains(phrases::PARSE_SUCCESSFUL) {
-            return Ok(None);
+            return Ok(FileVerdict::Accepted);
         }
-        Ok(Some(output.failure_reason()))
+        Ok(FileVerdict::Rejected(output.failure_reason()))
     }
 
     /// Finds or writes a declarative file with the node's configurations; `None` if it has none.
@@ -138,8 +143,12 @@ impl PreflightRunner<'_> {
         {
             parsed = self.parse(&lua_only).await?;
         }
+        self.pass_with_warning(parsed, obstacle)
+    }
 
-        // The list passes with a warning that says how much was checked.
+    /// Lets the list pass with a warning that says how much was checked, unless `parsed` shows a
+    /// fault of the plugins or their configurations.
+    fn pass_with_warning(&self, parsed: ParseOutcome, obstacle: Failure) -> Result<Checked, Failure> {
         let parse_only =
             "checked the plugins only with `kong config parse`, which runs no `init_worker`";
         let (check, coverage) = match parsed {

@@ -99,23 +99,7 @@ impl GoServer {
         directory: &Path,
         seal: Option<&Seal>,
     ) -> io::Result<Self> {
-        let release_dir = plugin.dump.with_file_name("");
-        let options = ServerOptions::read(&release_dir)?;
-        // A server opens the data files of its release by relative paths.
-        let start_dir = if options.files.is_empty() {
-            directory
-        } else {
-            working_dir(&plugin.executable)
-        };
-        let mut command = user.command(&plugin.executable, start_dir);
-        command
-            .arg(PREFIX_FLAG)
-            .arg(directory)
-            .args(options.args())
-            .env("PATH", DEFAULT_PATH)
-            .envs(&plugin.variables)
-            .env("TMPDIR", directory);
-        end_with_parent(&mut command);
+        let mut command = build_command(plugin, user, directory)?;
         let mut process = match seal {
             Some(seal) => seal.spawn(command, FileLimit::AtOnce)?,
             None => {
@@ -151,6 +135,29 @@ impl GoServer {
     pub fn take_output(&self) -> String {
         String::from_utf8_lossy(&std::mem::take(&mut *self.output.lock())).into_owned()
     }
+}
+
+/// The command that runs the server as `user`, with its socket in `directory`.
+fn build_command(plugin: &GoPlugin, user: &Rights, directory: &Path) -> io::Result<Command> {
+    // `dump` is the file in the release with the plugin's answer to Kong's query command.
+    let release_dir = plugin.dump.with_file_name("");
+    let options = ServerOptions::read(&release_dir)?;
+    // A server opens the data files of its release by relative paths.
+    let start_dir = if options.files.is_empty() {
+        directory
+    } else {
+        working_dir(&plugin.executable)
+    };
+    let mut command = user.command(&plugin.executable, start_dir);
+    command
+        .arg(PREFIX_FLAG)
+        .arg(directory)
+        .args(options.args())
+        .env("PATH", DEFAULT_PATH)
+        .envs(&plugin.variables)
+        .env("TMPDIR", directory);
+    end_with_parent(&mut command);
+    Ok(command)
 }
 
 /// Lets the kernel kill the server if the agent is killed. Nothing else would find it then.

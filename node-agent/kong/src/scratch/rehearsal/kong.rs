@@ -116,23 +116,15 @@ impl RehearsalKong {
         }
         self.is_responsive = !matches!(answer, Answer::TimedOut | Answer::Crashed);
 
-        // Add the needs that the observer could not see: those for files, and one for the network
-        // that the seal refused before the worker hung or crashed.
-        let plugin = request.plugin.to_string();
-        let lost_trace_of_refusal = trace.is_none() && self.count_refusals() > refusals_before;
+        let plugin = request.plugin.as_str();
+        let is_trace_lost = trace.is_none();
         let mut trace = trace.unwrap_or_default();
-        if lost_trace_of_refusal {
-            trace.calls.push(Call {
-                plugin,
-                need: Some(Need::Network),
-                ..Call::default()
-            });
+        if is_trace_lost && self.count_refusals() > refusals_before {
+            // The worker hung or crashed, so only the seal knows that it asked for the network.
+            trace.calls.push(call_with_need(plugin, Need::Network));
         } else if self.seal.is_some() {
-            trace.calls.extend(find_denied_files(&log, &plugin));
-            if let Answer::Response { message, .. } = &answer {
-                let body = String::from_utf8_lossy(&message.body);
-                trace.calls.extend(find_denied_files(&body, &plugin));
-            }
+            // The observer never sees that the seal denies a file.
+            trace.calls.extend(find_needs_for_files(&log, &answer, plugin));
         }
 
         Exchange {
@@ -149,7 +141,7 @@ impl RehearsalKong {
     }
 
     /// Instructs the observer, sends the request, and fetches its trace. There is none if the
-    /// worker hangs, or if it has crashed, which shows in another pid.
+    /// worker hangs or has crashed.
     async fn send_and_trace(
         &self,
         request: &Request,
@@ -167,10 +159,16 @@ impl RehearsalKong {
         };
         // A control request without instructions fetches the trace of the request above.
         match self.observer.control(&Instructions::default(), limit).await {
-            Ok(trace) if self.worker.is_none_or(|pid| pid == trace.worker) => (answer, Some(trace)),
+            Ok(trace) if self.was_worker_replaced(&trace) => (Answer::Crashed, None),
+            Ok(trace) => (answer, Some(trace)),
             Err(Answer::TimedOut) => (Answer::TimedOut, None),
-            _ => (Answer::Crashed, None),
+            Err(_) => (Answer::Crashed, None),
         }
+    }
+
+    /// nginx replaces a worker that has crashed, so the trace then comes from another pid.
+    fn was_worker_replaced(&self, trace: &Trace) -> bool {
+        self.worker.is_some_and(|pid| pid != trace.worker)
     }
 
     /// After an error, this first gives a plugin server that is crashing the time to end.
@@ -202,19 +200,35 @@ impl RehearsalKong {
     }
 }
 
-/// Finds the needs for files in a log or a body. The kernel does not report which files it denies,
-/// so the only evidence is a message that quotes its error.
+/// A trace records each need as a call of the plugin.
+fn call_with_need(plugin: &str, need: Need) -> Call {
+    Call {
+        plugin: plugin.to_owned(),
+        need: Some(need),
+        ..Call::default()
+    }
+}
+
+/// The kernel does not report which files it denies. The only evidence is its error message, quoted
+/// in Kong's log or in the body of the answer.
+fn find_needs_for_files(log: &str, answer: &Answer, plugin: &str) -> Vec<Call> {
+    let mut calls = find_denied_files(log, plugin);
+    if let Answer::Response { message, .. } = answer {
+        let body = String::from_utf8_lossy(&message.body);
+        calls.extend(find_denied_files(&body, plugin));
+    }
+    calls
+}
+
 fn find_denied_files(text: &str, plugin: &str) -> Vec<Call> {
     let text = text.to_lowercase();
     let denials = text.lines().filter(|line| reports_denied_path(line));
     denials
         .map(|line| Call {
-            plugin: plugin.to_owned(),
-            need: Some(Need::Files),
-            // Count a denial that the request did not wait for as a timer's. The comparison then
-            // accepts it as the cause of a failed request, but not of every difference.
+            // `is_timer` marks work in the background. When the releases are compared, a need of
+            // such work can excuse a failed request, but no other difference.
             is_timer: !is_awaited_by_request(line),
-            ..Call::default()
+            ..call_with_need(plugin, Need::Files)
         })
         .collect()
 }
@@ -229,7 +243,8 @@ fn reports_denied_path(line: &str) -> bool {
     action.split(' ').any(is_path) || action.contains("unix:/")
 }
 
-/// A request needs the answer of a peer on a Unix socket. It rarely depends on writing a file.
+/// Guesses whether the request depended on the denied access. That is likely for a connection to a
+/// Unix socket outside a timer, and unlikely for writing a file.
 fn is_awaited_by_request(denial: &str) -> bool {
     denial.contains("unix") && !denial.contains("context: ngx.timer")
 }

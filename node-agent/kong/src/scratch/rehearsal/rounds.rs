@@ -6,7 +6,8 @@
 //! 3. The *repeats* of requests that the two releases seem to treat differently. They show whether
 //!    the former release answers by chance.
 //!
-//! A hang, a crash or the time limit ends the run early. So what can stop an upgrade comes first.
+//! A hang, a crash or the time limit ends the run early. The rounds come first, because only their
+//! results can stop an upgrade.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -91,8 +92,8 @@ impl<'a> Schedule<'a> {
         Ok(())
     }
 
-    /// The positions of the requests of all rounds. Those that act as a consumer come last, because
-    /// their differences only warn.
+    /// The positions of the requests of all rounds. Requests that kctl authenticates as a consumer
+    /// come last: a difference in them only warns, so they matter least if time runs out.
     fn order_rounds(&self) -> Vec<usize> {
         let (anonymous, of_consumers): (Vec<usize>, Vec<usize>) = (0..self.requests.len())
             .partition(|index| self.requests[*index].consumer_id().is_none());

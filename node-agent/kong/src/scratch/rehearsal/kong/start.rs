@@ -54,11 +54,12 @@ impl RehearsalKong {
             scratch,
             seal: seal.clone(),
         };
-        launch.run().await.map_err(|failure| match seal {
+        match launch.run().await {
+            Ok(kong) => Ok(kong),
             // With the network, the start might have succeeded.
-            Some(seal) if seal.count_refusals() > 0 => StartError::Needs(Need::Network),
-            _ => StartError::Failed(failure),
-        })
+            Err(_) if was_denied_network(seal.as_deref()) => Err(StartError::Needs(Need::Network)),
+            Err(failure) => Err(StartError::Failed(failure)),
+        }
     }
 }
 
@@ -158,9 +159,7 @@ impl Launch<'_> {
         let servers = self.server_settings();
         let mut document = self.setup.document.clone();
         let unserved = settings.find_unserved_plugins(&servers);
-        if let Some(Value::Array(entities)) = document.get_mut("plugins") {
-            entities.retain(|entity| unserved.iter().all(|name| entity["name"] != *name));
-        }
+        remove_plugin_entities(&mut document, &unserved);
         let file = self
             .scratch
             .write("kong.json", document.to_string().as_bytes())?;
@@ -186,27 +185,36 @@ impl Launch<'_> {
             .control(&Instructions::for_background(), WORKER_START_LIMIT)
             .await;
 
-        // An error of a plugin is a result of the rehearsal. One of Kong's own is a failed start.
+        // If a plugin has thrown, the rehearsal goes on and reports that. Any other error during
+        // the initialization means that Kong itself has failed to start.
         let mut calls = trace.iter().flat_map(|trace| &trace.calls);
         let has_plugin_thrown = calls.any(|call| call.error.is_some());
         if !has_plugin_thrown && let Some(failure) = find_init_failure(&kong.read_error_log()) {
             return Err(failure);
         }
-        let was_denied_network = self
-            .seal
-            .as_ref()
-            .is_some_and(|seal| seal.count_refusals() > 0);
+
+        let no_answer = || Failure::new(Code::PREFLIGHT_FAILED, "the scratch Kong does not answer");
         match trace {
             Ok(trace) => Ok(Some(trace.worker)),
-            // A plugin hangs or crashes the worker. The first request will show that. But if it was
-            // denied the network, the start has to fail, so that `start` reports that need.
-            Err(Answer::TimedOut) if !was_denied_network => Ok(None),
-            Err(_) => Err(Failure::new(
-                Code::PREFLIGHT_FAILED,
-                "the scratch Kong does not answer",
-            )),
+            // The seal may be the cause. `RehearsalKong::start` reports this error as such.
+            Err(_) if was_denied_network(self.seal.as_deref()) => Err(no_answer()),
+            // A plugin hangs or crashes the worker. Go on, so that the first request records that.
+            Err(Answer::TimedOut) => Ok(None),
+            Err(_) => Err(no_answer()),
         }
     }
+}
+
+/// Removes the configurations of `plugins` from a declarative file.
+fn remove_plugin_entities(document: &mut Value, plugins: &[String]) {
+    if let Some(Value::Array(entities)) = document.get_mut("plugins") {
+        entities.retain(|entity| plugins.iter().all(|name| entity["name"] != *name));
+    }
+}
+
+/// Whether a plugin has asked for the network, and the seal has refused.
+fn was_denied_network(seal: Option<&Seal>) -> bool {
+    seal.is_some_and(|seal| seal.count_refusals() > 0)
 }
 
 /// Records that the server has asked for the network, as a call of its plugin.

@@ -9,7 +9,7 @@
 //!
 //! - The leader decides on a state that may be out of date by the time of `apply`. So a command
 //!   names what it was based on, and its handler rejects it as `SUPERSEDED` if that has changed.
-//! - A handler that may change any node's spec sets `state.generation = at.index`.
+//! - A handler that may change a node's desired state sets `state.generation = at.index`.
 //! - `at.grant()` is the command's position in the log. It marks a permission for a node to act,
 //!   and only a report that quotes this *grant* counts as an answer.
 
@@ -70,7 +70,7 @@ pub fn apply(
 }
 
 /// Like [`apply`], with `who` as the author in the audit log. Every command that changes something
-/// leaves one record, unless it is only about an ephemeral node.
+/// leaves one record, unless it is only about an ephemeral node, such as a container.
 ///
 /// # Errors
 /// As [`apply`].
@@ -86,11 +86,34 @@ pub fn apply_by(
         ..at
     };
 
-    // Draft the audit records first: after the change, the command would look like a repeat of
-    // itself.
+    // A command whose effect is already in the state counts as a retry, and gets no audit record.
+    // So the records must be drafted before the handler runs.
     let drafts = audit::draft_records(state, &command);
 
-    let events = match command {
+    let events = run_handler(state, at, command)?;
+
+    // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
+    // it others.
+    churn::refill_empty_steps(state, at);
+    // The command may have changed the order in which a node works on plugin configurations.
+    entity_queue::mark_reordering(state, at, &events);
+
+    // Only an accepted command moves the clock and leaves audit records.
+    state.clock = at.proposed_at;
+    // The very first command also writes the audit record of the cluster's founding.
+    members::record_founding(state, at);
+    for draft in drafts {
+        state.audit.append(at, who, draft);
+    }
+    Ok(events)
+}
+
+fn run_handler(
+    state: &mut ClusterState,
+    at: LogStamp,
+    command: Command,
+) -> Result<Vec<Event>, Rejection> {
+    match command {
         Command::RegisterNode {
             node,
             group,
@@ -106,8 +129,8 @@ pub fn apply_by(
             reason: _,
         } => pruning::prune(state, &plugin, &releases, gives_up_undo),
         Command::StartOperation { operation } => {
-            let reloaded_with = &[];
-            lifecycle::start(state, at, *operation, reloaded_with)
+            let no_other_plugins = &[];
+            lifecycle::start(state, at, *operation, no_other_plugins)
         }
         Command::StartBatch { operations } => batch::start(state, at, operations),
         Command::Dispatch {
@@ -249,20 +272,5 @@ pub fn apply_by(
             replaces,
             minted,
         } => sealing::change(state, sealing, replaces.as_deref(), minted),
-    }?;
-
-    // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
-    // it others.
-    churn::refill_empty_steps(state, at);
-    // The command may have changed the order in which a node works on plugin configurations.
-    entity_queue::mark_reordering(state, at, &events);
-
-    // Only an accepted command moves the clock and leaves audit records.
-    state.clock = at.proposed_at;
-    // The very first command also writes the audit record of the cluster's founding.
-    members::record_founding(state, at);
-    for draft in drafts {
-        state.audit.append(at, who, draft);
     }
-    Ok(events)
 }

@@ -130,33 +130,38 @@ impl TokenRecord {
         subject: &Subject,
         key: &Digest,
     ) -> Result<(), Rejection> {
-        let uses = match (&self.purpose, subject) {
-            (TokenPurpose::Nodes { group, uses }, Subject::Node(node)) => {
-                if let Some(known) = state.nodes.get(node).filter(|known| known.group != *group) {
-                    let message = format!(
-                        "the token is for group {group}, but node {node} is in group {}",
-                        known.group
-                    );
-                    return Err(Rejection::new(Code::WRONG_GROUPING, message)
-                        .hint(suggest_node_token(&known.group)));
-                }
-                *uses
-            }
-            (TokenPurpose::Members { uses }, Subject::Member(_)) => *uses,
-            _ => {
-                return Err(Rejection::new(
-                    Code::TOKEN_WRONG_PURPOSE,
-                    format!("the token does not let {subject} join"),
-                )
-                .hint("nodes: kctl node token create; members: kctl cluster token create"));
-            }
-        };
-
-        // A known key is a retry whose first answer was lost, so it needs no further use.
-        if self.keys.contains(key) || self.keys.len() < uses as usize {
+        let use_limit = self.use_limit_for_subject(state, subject)?;
+        // A retry whose first answer was lost does not count as another use.
+        let is_retry = self.keys.contains(key);
+        if is_retry || self.keys.len() < use_limit as usize {
             return Ok(());
         }
-        Err(used_up(uses))
+        Err(used_up(use_limit))
+    }
+
+    /// How often the token may be used. Fails if it is not for this kind of machine or its group.
+    fn use_limit_for_subject(&self, state: &ClusterState, subject: &Subject) -> Result<u32, Fault> {
+        match (&self.purpose, subject) {
+            (TokenPurpose::Nodes { group, uses }, Subject::Node(node)) => {
+                if let Some(record) = state.nodes.get(node)
+                    && record.group != *group
+                {
+                    let message = format!(
+                        "the token is for group {group}, but node {node} is in group {}",
+                        record.group
+                    );
+                    return Err(Rejection::new(Code::WRONG_GROUPING, message)
+                        .hint(suggest_node_token(&record.group)));
+                }
+                Ok(*uses)
+            }
+            (TokenPurpose::Members { uses }, Subject::Member(_)) => Ok(*uses),
+            _ => Err(Rejection::new(
+                Code::TOKEN_WRONG_PURPOSE,
+                format!("the token does not let {subject} join"),
+            )
+            .hint("nodes: kctl node token create; members: kctl cluster token create")),
+        }
     }
 }
 

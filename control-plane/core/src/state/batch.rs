@@ -4,7 +4,7 @@
 //! are ready for theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
 //! The operations of one command start in one log entry, `StartBatch`. They are each other's
-//! *siblings*.
+//! *siblings*. A *wave* is a step that reloads Kong on some of the nodes.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -30,24 +30,7 @@ pub(super) fn start(
     at: LogStamp,
     operations: Vec<Operation>,
 ) -> Result<Vec<Event>, Rejection> {
-    let batch = operations
-        .first()
-        .and_then(|operation| operation.batch.clone());
-    let has_one_batch_id =
-        batch.is_some() && operations.iter().all(|operation| operation.batch == batch);
-    if !has_one_batch_id || operations.len() > MAX_BATCH {
-        let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
-        return Err(Rejection::new(Code::INVALID_OPERATION, message));
-    }
-
-    // A retry repeats every request of the batch. If only some are known, the id was reused.
-    let known_requests = operations
-        .iter()
-        .filter(|operation| state.requests.contains_key(&operation.request_id))
-        .count();
-    if known_requests > 0 && known_requests < operations.len() {
-        return Err(batch_id_reused(&batch.unwrap_or_default()));
-    }
+    validate_batch(state, &operations)?;
 
     // Work on a copy, so that one rejected operation leaves no trace of the others.
     let mut next_state = state.clone();
@@ -68,6 +51,29 @@ pub(super) fn start(
     combine_rejections(&rejections)?;
     *state = next_state;
     Ok(events)
+}
+
+/// Checks that the operations form one batch, which is either new or a complete retry.
+fn validate_batch(state: &ClusterState, operations: &[Operation]) -> Result<(), Rejection> {
+    let batch = operations
+        .first()
+        .and_then(|operation| operation.batch.clone());
+    let has_one_batch_id =
+        batch.is_some() && operations.iter().all(|operation| operation.batch == batch);
+    if !has_one_batch_id || operations.len() > MAX_BATCH {
+        let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
+        return Err(Rejection::new(Code::INVALID_OPERATION, message));
+    }
+
+    // A retry repeats every request of the batch. If only some are known, the id was reused.
+    let known_requests = operations
+        .iter()
+        .filter(|operation| state.requests.contains_key(&operation.request_id))
+        .count();
+    if known_requests > 0 && known_requests < operations.len() {
+        return Err(batch_id_reused(&batch.unwrap_or_default()));
+    }
+    Ok(())
 }
 
 /// Finds the plugins of the batch that have the same waves as `operation`. Each node loads them in
@@ -149,8 +155,8 @@ pub fn is_irreversible(operation: &Operation) -> bool {
     are_steps_over || operation.phase == Phase::Succeeded || operation.is_past_point_of_no_return()
 }
 
-/// Another operation of the batch that is not ready yet, if this one is about to end the last step
-/// of an install.
+/// The sibling for which an install has to wait before it ends its last step. Earlier steps, and
+/// removals, do not wait here.
 pub fn find_unready_sibling<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,

@@ -7,6 +7,8 @@
 //!
 //! A release is *provisional* while only dry runs have used it. Other content may then take its
 //! version. It is *retained* once an operation has installed it.
+//!
+//! Setting `state.generation` marks that the desired state of some node may have changed.
 
 use std::collections::BTreeSet;
 
@@ -103,42 +105,46 @@ pub fn ensure_no_conflict(
         return Ok(());
     };
     let plugin = &release.plugin;
-    let others = state
-        .groups
-        .get(group)
-        .into_iter()
-        .flat_map(|group| &group.plugins)
-        .filter(|(name, _)| *name != plugin);
-    for (other, record) in others {
-        // While the other plugin is being upgraded, nodes may run either of its releases.
-        let incoming = state
-            .running_operation(record)
-            .map(|operation| operation.release);
-        let installed = if replaced.contains(other) {
-            None
-        } else {
-            record.release
-        };
-
-        let other_releases = installed
-            .into_iter()
-            .chain(incoming)
-            .filter_map(|digest| state.releases.get(&digest));
-        for other_release in other_releases {
-            if let Some(path) = find_conflict(release, other_release) {
-                let message = format!(
-                    "the module {path} of {plugin} conflicts with {other} {}",
-                    other_release.version
-                );
-                return Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
-                    "plugins that share a module change it together: \
-                     install releases of {plugin} and {other} with the same module in one \
-                     command, on the same nodes. That needs feature level 4"
-                )));
-            }
+    let Some(group) = state.groups.get(group) else {
+        return Ok(());
+    };
+    for (other, record) in group.plugins.iter().filter(|(name, _)| *name != plugin) {
+        if let Some(installed) = &record.release
+            && !replaced.contains(other)
+        {
+            ensure_compatible(state, release, other, installed)?;
+        }
+        // While the other plugin is being upgraded, nodes may also run its new release.
+        if let Some(operation) = state.running_operation(record) {
+            ensure_compatible(state, release, other, &operation.release)?;
         }
     }
     Ok(())
+}
+
+/// Checks that one Kong can load `release` together with one release of the plugin `other`.
+fn ensure_compatible(
+    state: &ClusterState,
+    release: &Release,
+    other: &PluginName,
+    other_digest: &Digest,
+) -> Result<(), Rejection> {
+    let Some(other_release) = state.releases.get(other_digest) else {
+        return Ok(());
+    };
+    let Some(path) = find_conflict(release, other_release) else {
+        return Ok(());
+    };
+    let plugin = &release.plugin;
+    let message = format!(
+        "the module {path} of {plugin} conflicts with {other} {}",
+        other_release.version
+    );
+    Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
+        "plugins that share a module change it together: \
+         install releases of {plugin} and {other} with the same module in one \
+         command, on the same nodes. That needs feature level 4"
+    )))
 }
 
 /// Checks that one of the group's signers signed the release. `new_signature`: a signature that is
@@ -190,21 +196,8 @@ pub(super) fn register_release(
         digest: release.digest.to_string(),
     };
 
-    // A release has limited room for signatures. From feature level 3, a new signature that does
-    // not fit is dropped. Below that, it may evict a stored one, and old logs must replay that way.
-    let evicts_signatures = state.feature_level < Level::THREE;
-    let mut new_signatures = release.signatures.clone();
-    if !evicts_signatures {
-        new_signatures.retain(|signature| has_room_for_signature(state, &release, signature));
-    }
-
-    // Drop what dry runs have left under this version. `ensure_same_content` has checked that none
-    // of them still runs.
-    state.releases.retain(|digest, other| {
-        let has_same_version = other.plugin == release.plugin && other.version == release.version;
-        !(other.provisional && has_same_version && *digest != release.digest)
-    });
-
+    let new_signatures = select_new_signatures(state, &release);
+    drop_provisional_releases_of_version(state, &release);
     replace_provisional_record(state, at, &release);
     // If these files are registered already, keep that record, even if it has another version.
     let stored = state.releases.entry(release.digest).or_insert(Release {
@@ -214,13 +207,38 @@ pub(super) fn register_release(
     });
     if !new_signatures.is_subset(&stored.signatures) {
         stored.signatures.extend(new_signatures);
-        if evicts_signatures {
+        if evicts_signatures(state.feature_level) {
             evict_excess_signatures(stored);
         }
-        // Signatures are part of the specs of the nodes that have the release.
+        // The desired state of a node includes the signatures of its releases.
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+/// Whether a signature that does not fit evicts a stored one, instead of being dropped. Older
+/// versions of kctl did that, and the logs of their feature levels must replay in the same way.
+fn evicts_signatures(feature_level: Level) -> bool {
+    feature_level < Level::THREE
+}
+
+/// The signatures of an upload that the catalogue accepts. A release has limited room for them.
+fn select_new_signatures(state: &ClusterState, release: &Release) -> BTreeSet<String> {
+    let mut signatures = release.signatures.clone();
+    if !evicts_signatures(state.feature_level) {
+        signatures.retain(|signature| has_room_for_signature(state, release, signature));
+    }
+    signatures
+}
+
+/// Drops the other content that dry runs have left under the version of `release`.
+/// [`ensure_same_content`] has checked that none of them still runs.
+fn drop_provisional_releases_of_version(state: &mut ClusterState, release: &Release) {
+    state.releases.retain(|digest, other| {
+        let has_same_version = other.plugin == release.plugin && other.version == release.version;
+        let is_replaced = other.provisional && has_same_version && *digest != release.digest;
+        !is_replaced
+    });
 }
 
 /// Lets `release` replace the record that a dry run has made of the same files.
@@ -234,7 +252,7 @@ fn replace_provisional_record(state: &mut ClusterState, at: LogStamp, release: &
             signatures: std::mem::take(&mut stored.signatures),
             ..release.clone()
         };
-        // The dry run may still run, and then a spec names the release.
+        // The dry run may still run, and then the release is in a node's desired state.
         state.generation = at.index;
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn record_departure(
         // An excuse would keep the node out of the steps if it returns.
         operation.interventions.excused.remove(node);
 
-        // Only finished steps can still name the node now.
+        // Finished steps keep their entries. `departed` marks those whose node no longer exists.
         let is_in_finished_step = operation.is_in_any_step(node);
         let churn = operation.churn.get_or_insert_default();
         if is_in_finished_step {
@@ -71,10 +71,12 @@ fn is_departure_suspicious(operation: &Operation, node: &NodeId, cause: Departur
     let Some(entry) = wave.and_then(|wave| wave.nodes.get(node)) else {
         return false;
     };
+    let was_told_to_load = entry.grant.is_some();
+    if operation.phase != Phase::Progressing || !was_told_to_load {
+        return false;
+    }
     let has_failed = matches!(entry.verdict, Some(Verdict::Failed(_)));
-    operation.phase == Phase::Progressing
-        && entry.grant.is_some()
-        && (cause != Departure::Stopped || has_failed)
+    has_failed || cause != Departure::Stopped
 }
 
 /// Notes in the operations of its group that an ephemeral node has arrived or returned.
@@ -88,11 +90,8 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
         .filter(|operation| !operation.phase.has_ended() && operation.group == *group)
     {
         // Even an empty `churn` marks the operation as one with ephemeral nodes.
-        operation
-            .churn
-            .get_or_insert_default()
-            .departed
-            .remove(node);
+        let churn = operation.churn.get_or_insert_default();
+        churn.departed.remove(node);
     }
 }
 
@@ -107,32 +106,37 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
         .values()
         .flat_map(|group| group.plugins.values());
     for id in plugins.filter_map(|plugin| plugin.operation.as_ref()) {
-        let Some(operation) = state
-            .operations
-            .get_mut(id)
-            .filter(|operation| has_empty_step(operation))
-        else {
-            continue;
-        };
-        let Some((current, later)) = operation.steps[operation.cursor..].split_first_mut() else {
-            continue;
-        };
-
-        if current.kind != StepKind::Enable {
-            // All nodes fetch and test the release before the first wave.
-            copy_waiting_nodes(later, current);
-            continue;
-        }
-
-        let is_refilled = move_one_waiting_node(later, current);
-        if is_refilled {
-            // If a person has approved this wave, that was for the nodes that have gone.
-            operation.interventions.promoted = None;
-            // The first wave tests the release more thoroughly, so the move may change the node's
-            // desired state. Each such change needs a new generation number.
-            state.generation = at.index;
+        if let Some(operation) = state.operations.get_mut(id)
+            && has_empty_step(operation)
+        {
+            let have_waves_changed = refill_current_step(operation);
+            if have_waves_changed {
+                // A node's desired state depends on its wave, because the first wave tests the
+                // release more thoroughly. A new generation marks the desired states as changed.
+                state.generation = at.index;
+            }
         }
     }
+}
+
+/// Fills the current step with nodes of later waves. Returns whether a node moved to another wave.
+fn refill_current_step(operation: &mut Operation) -> bool {
+    let [current, later @ ..] = &mut operation.steps[operation.cursor..] else {
+        return false;
+    };
+    let is_wave = current.kind == StepKind::Enable;
+    if !is_wave {
+        // The steps before the first wave fetch and test the release, which all nodes must do.
+        copy_waiting_nodes(later, current);
+        return false;
+    }
+
+    let has_moved = move_one_waiting_node(later, current);
+    if has_moved {
+        // If a person has approved this wave, that was for the nodes that have gone.
+        operation.interventions.promoted = None;
+    }
+    has_moved
 }
 
 /// Adds to `step` all nodes that wait in the waves of `later_steps`. They stay in those waves too.
@@ -202,7 +206,9 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
     operation
         .steps_of(kind)
         .filter_map(|step| step.nodes.get(node))
-        .any(|entry| entry.verdict == Some(Verdict::Verified) && entry.grant > Some(record.since))
+        .filter(|entry| entry.verdict == Some(Verdict::Verified))
+        .filter_map(|entry| entry.grant)
+        .any(|grant| grant > record.since)
 }
 
 /// Records in a successful operation the ephemeral nodes that it missed because their agents had
@@ -214,10 +220,10 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
     let Some(operation) = state.operations.get_mut(id) else {
         return;
     };
-    let last_step_kind = if operation.kind == OperationKind::Remove {
-        StepKind::Purge
-    } else {
-        StepKind::Enable
+    // A node is done once it has deleted the files (`Purge`), or has loaded the release (`Enable`).
+    let last_step_kind = match operation.kind {
+        OperationKind::Remove => StepKind::Purge,
+        OperationKind::Install | OperationKind::Upgrade => StepKind::Enable,
     };
 
     for (node, record) in &state.nodes {

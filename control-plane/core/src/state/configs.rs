@@ -61,19 +61,7 @@ pub(super) fn set(
         .iter()
         .find(|earlier| earlier.request.id == revision.request.id)
     {
-        return if earlier.request == revision.request {
-            Ok(vec![Event::ConfigsSet {
-                group: group.clone(),
-                revision: earlier.number,
-            }])
-        } else {
-            let message = format!(
-                "request id {} belongs to another request",
-                revision.request.id
-            );
-            Err(Rejection::new(Code::REQUEST_ID_REUSED, message)
-                .hint("use a new --request-id for a new request"))
-        };
+        return answer_retry(group, earlier, &revision);
     }
 
     let newest = configs.newest().map_or(0, |revision| revision.number);
@@ -92,14 +80,39 @@ pub(super) fn set(
     configs.revisions.drain(..excess);
 
     // A new grant keeps a report about the former revision from concluding this one.
-    if let Some((_, grant)) = &mut configs.applier {
-        *grant = at.grant();
-    }
+    renew_applier_grant(configs, at);
     state.generation = at.index;
     Ok(vec![Event::ConfigsSet {
         group: group.clone(),
         revision: number,
     }])
+}
+
+/// Repeats the answer to the `earlier` request with the same id, if both requests are equal.
+fn answer_retry(
+    group: &GroupName,
+    earlier: &ConfigRevision,
+    revision: &ConfigRevision,
+) -> Result<Vec<Event>, Rejection> {
+    if earlier.request == revision.request {
+        Ok(vec![Event::ConfigsSet {
+            group: group.clone(),
+            revision: earlier.number,
+        }])
+    } else {
+        let message = format!(
+            "request id {} belongs to another request",
+            revision.request.id
+        );
+        Err(Rejection::new(Code::REQUEST_ID_REUSED, message)
+            .hint("use a new --request-id for a new request"))
+    }
+}
+
+fn renew_applier_grant(configs: &mut Configs, at: LogStamp) {
+    if let Some((_node, grant)) = &mut configs.applier {
+        *grant = at.grant();
+    }
 }
 
 /// Makes `node` the applier, in place of the one with the grant `replaces`.
@@ -139,8 +152,8 @@ pub(super) fn assign(
 /// Records that Kong has the newest revision, except for the `refused` configurations.
 ///
 /// # Errors
-/// `SUPERSEDED` when the report is for another grant, a newer revision exists, or the comparison
-/// left out plugins that it would not leave out now.
+/// `SUPERSEDED` when the report is for another grant, a newer revision exists, or the applier
+/// skipped other plugins than those that are suspended now.
 pub(super) fn conclude(
     state: &mut ClusterState,
     at: LogStamp,
@@ -170,11 +183,9 @@ pub(super) fn conclude(
     if let Some(watch) = &mut newest.watch {
         watch.written_at = Some(at.proposed_at);
     }
-    if let Some((_, grant)) = &mut configs.applier {
-        // The new grant revokes the task to write, so that an agent with the old grant cannot
-        // overwrite later changes in Kong.
-        *grant = at.grant();
-    }
+    // The new grant revokes the task to write, so that an agent with the old grant cannot
+    // overwrite later changes in Kong.
+    renew_applier_grant(configs, at);
     state.generation = at.index;
     Ok(vec![Event::ConfigsApplied {
         group: group.clone(),
@@ -220,8 +231,14 @@ pub(super) fn conclude_watch(
 
 /// A watch has one outcome. A second one is accepted only to say that the undo has failed.
 fn can_record_outcome(revision: &ConfigRevision, outcome: &WatchOutcome) -> bool {
-    let has_undo_failed = revision.undo_due().is_some() && outcome.undo_failure.is_some();
-    revision.applied.is_some() && (revision.outcome().is_none() || has_undo_failed)
+    let is_written_to_kong = revision.applied.is_some();
+    if !is_written_to_kong {
+        return false;
+    }
+    match revision.outcome() {
+        None => true,
+        Some(_) => revision.undo_due().is_some() && outcome.undo_failure.is_some(),
+    }
 }
 
 /// Records that `node` has restored configurations which others had changed.
@@ -235,12 +252,11 @@ pub(super) fn record_healed(
     reported_grant: Grant,
     at: Timestamp,
 ) -> Result<Vec<Event>, Rejection> {
-    let configs = state.groups.get_mut(group).map(|group| &mut group.configs);
-    let Some(configs) = configs.filter(|configs| {
-        configs.is_current_grant(reported_grant) && !configs.is_heal_recorded(&node, at)
-    }) else {
-        return Err(outdated(format!("group {group} waits for another answer")));
-    };
+    let superseded = || outdated(format!("group {group} waits for another answer"));
+    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, at) {
+        return Err(superseded());
+    }
     configs.healed.insert(node.clone(), at);
     Ok(vec![Event::ConfigsHealed {
         group: group.clone(),

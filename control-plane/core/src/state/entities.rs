@@ -36,27 +36,14 @@ pub(super) fn assign_applier(
     node: NodeId,
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(id)?;
-    let needs_applier = operation.entity_work().is_some() && !operation.phase.has_ended();
-    // The leader may have decided before it learned that the former applier works again.
-    let is_decision_current = operation.applier.as_ref().map(|applier| applier.grant) == replaces;
-    let is_eligible = state
-        .nodes
-        .get(&node)
-        .is_some_and(|record| record.group == operation.group && record.facts.has_admin_api);
-    if !needs_applier || !is_decision_current || !is_eligible {
+    if !can_assign_applier(state, state.operation(id)?, &node, replaces) {
         return Err(outdated(format!(
             "node {node} cannot work on entities for operation {id}"
         )));
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
-        // Remember the former appliers: an attach step waits until they have stopped.
-        let mut replaced = BTreeMap::new();
-        if let Some(former) = operation.applier.take() {
-            replaced = former.replaced;
-            replaced.insert(former.node, at.grant());
-        }
+        let mut replaced = retire_applier(operation, at);
         // The new applier may be a former one, and must not wait for itself.
         replaced.remove(&node);
         let has_ephemeral_nodes = operation.churn.is_some();
@@ -78,6 +65,33 @@ pub(super) fn assign_applier(
         operation: id.to_owned(),
         node,
     }])
+}
+
+fn can_assign_applier(
+    state: &ClusterState,
+    operation: &Operation,
+    node: &NodeId,
+    replaces: Option<Grant>,
+) -> bool {
+    let needs_applier = operation.entity_work().is_some() && !operation.phase.has_ended();
+    // The leader may have decided before it learned that the former applier works again.
+    let is_decision_current = operation.applier.as_ref().map(|applier| applier.grant) == replaces;
+    let is_eligible = state
+        .nodes
+        .get(node)
+        .is_some_and(|record| record.group == operation.group && record.facts.has_admin_api);
+    needs_applier && is_decision_current && is_eligible
+}
+
+/// Takes the applier out of the operation. Returns all former appliers, each with the log position
+/// at which it was replaced. An attach step waits until they have stopped deleting.
+fn retire_applier(operation: &mut Operation, at: LogStamp) -> BTreeMap<NodeId, Grant> {
+    let Some(applier) = operation.applier.take() else {
+        return BTreeMap::new();
+    };
+    let mut former_appliers = applier.replaced;
+    former_appliers.insert(applier.node, at.grant());
+    former_appliers
 }
 
 /// Gives the applier a new grant, because its task has changed. Reports about the former task prove
@@ -114,7 +128,8 @@ pub(super) fn request_scan_if_wave_complete(
     is_wave_complete
 }
 
-/// Allows the applier to delete `entities`, whose copies are in the artifact `saved`.
+/// Allows the applier to delete `entities`, whose copies are in the artifact `saved`. The map has
+/// the id of each entity, and a text that says what it is attached to.
 pub(super) fn record(
     state: &mut ClusterState,
     at: LogStamp,
@@ -171,11 +186,11 @@ pub(super) fn conclude_attach(
     summary: String,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
-    let is_valid = operation.phase != Phase::Paused
+    let is_attaching = operation.phase != Phase::Paused
         && operation.steps[from].kind == StepKind::Attach
-        && operation.applier.is_some()
-        && refused.keys().all(|id| operation.entities.contains_key(id));
-    if !is_valid {
+        && operation.applier.is_some();
+    let is_recorded = |entity_id: &String| operation.entities.contains_key(entity_id);
+    if !is_attaching || !refused.keys().all(is_recorded) {
         return Err(outdated(format!("operation {id} is not at an attach step")));
     }
 

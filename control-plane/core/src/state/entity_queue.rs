@@ -6,6 +6,7 @@
 //! same order, which rules out a deadlock between batches.
 
 use kctl_shared::level::Level;
+use kctl_shared::time::Timestamp;
 
 use super::command::{Event, LogStamp};
 use super::model::ClusterState;
@@ -17,23 +18,31 @@ pub(crate) fn is_ordered(state: &ClusterState) -> bool {
     state.feature_level >= Level::FIVE
 }
 
+/// An operation's place in the queue. The fields are compared in this order, and `false` is first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    is_paused: bool,
+    /// An abort or undo, which re-creates configurations, never waits for a removal.
+    is_removing: bool,
+    created_at: Timestamp,
+    batch: Option<&'a str>,
+    waves_begun: u32,
+}
+
 /// The operation with the lowest rank gets the applier.
 pub(crate) fn rank(operation: &Operation) -> impl Ord {
-    let is_paused = operation.phase == Phase::Paused;
-    // The way back never waits for a removal.
-    let is_removing = operation.entity_work() == Some(EntityWork::Detach);
-    let waves_begun = match operation.current_step() {
-        Some(step) if step.kind == StepKind::Detach => 0,
-        Some(step) if step.kind == StepKind::Disable => step.wave,
-        _ => u32::MAX,
-    };
-    (
-        is_paused,
-        is_removing,
-        operation.created_at,
-        &operation.batch,
-        waves_begun,
-    )
+    Rank {
+        is_paused: operation.phase == Phase::Paused,
+        is_removing: operation.entity_work() == Some(EntityWork::Detach),
+        created_at: operation.created_at,
+        batch: operation.batch.as_deref(),
+        // A removal deletes the configurations (`Detach`), then unloads the plugin in waves.
+        waves_begun: match operation.current_step() {
+            Some(step) if step.kind == StepKind::Detach => 0,
+            Some(step) if step.kind == StepKind::Disable => step.wave,
+            _ => u32::MAX,
+        },
+    }
 }
 
 /// Marks the specs as changed after the events that change ranks, but no other part of a spec.

@@ -20,22 +20,25 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod boot;
+
+use std::collections::BTreeSet;
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::spec::{Grant, NodeSpec};
+use kctl_shared::spec::Grant;
 
 use super::churn::{self, Departure};
 use super::command::{Event, LogStamp, Rejection};
 use super::maintenance::{self, known_since};
 use super::model::{ClusterState, Ephemeral, NodeFacts};
-use super::operation::{OperationKind, StepKind};
+use super::operation::OperationKind;
 use super::registration;
 use super::rejections::outdated;
 use crate::desired::node_spec;
 
 pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+pub use boot::boot_spec;
 
 /// Applies the command `ChangeEphemeral`.
 pub(super) fn change(
@@ -95,6 +98,7 @@ fn forget(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departur
     }
 
     maintenance::erase_record(state, node);
+    // Also drop its approval, and the time at which it last restored plugin configurations.
     state.approved.remove(node);
     for group in state.groups.values_mut() {
         group.configs.healed.remove(node);
@@ -107,24 +111,22 @@ fn ensure_start_is_registered(
     node: &NodeId,
     start: &AgentStart,
 ) -> Result<(), Rejection> {
-    let record = state
-        .nodes
-        .get(node)
-        .filter(|record| record.ephemeral.is_some());
-    let is_registered = record.is_some_and(|record| {
-        let is_latest_start = record.nonce == start.nonce && record.boot <= start.boot;
-        is_latest_start || Mutant::StaleGoodbyeCounts.is_planted()
-    });
-    if is_registered {
-        return Ok(());
+    if let Some(record) = state.nodes.get(node)
+        && record.ephemeral.is_some()
+    {
+        let is_same_installation = record.nonce == start.nonce;
+        let has_restarted = record.boot > start.boot;
+        if (is_same_installation && !has_restarted) || Mutant::StaleGoodbyeCounts.is_planted() {
+            return Ok(());
+        }
     }
     Err(outdated(format!(
         "this start of the agent of {node} is no longer registered"
     )))
 }
 
-/// Checks that the agent may take the name. `replaces` is the log position of the record that the
-/// leader saw under this name when it decided.
+/// Checks that the agent may take the name. `replaces` is the log position at which the node of
+/// this name was accepted, as the leader saw it. `known_since` is that position now.
 fn ensure_may_take_name(
     state: &ClusterState,
     node: &NodeId,
@@ -175,7 +177,7 @@ fn arrive(
         silent_since: None,
         is_absent: false,
     });
-    // If the same installation returns, its hold and its decommissioning still apply.
+    // If the same installation returns, an order to freeze or decommission it still applies.
     if let Some(former) = former {
         record.hold = former.hold;
         record.leaving = former.leaving;
@@ -225,84 +227,4 @@ fn is_being_removed(
                 .open_steps()
                 .any(|step| step.nodes.contains_key(node))
     })
-}
-
-/// Returns a partial copy of the state in which the agent has arrived. `boot_spec` uses it to
-/// compute the spec of a node that is not registered yet.
-fn simulate_arrival(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> ClusterState {
-    let mut copy = copy_excerpt(state, node, &agent.group);
-    let at = LogStamp {
-        index: state.generation,
-        offset: 0,
-        proposed_at: state.clock,
-    };
-    arrive(&mut copy, at, node, agent, NodeFacts::default());
-    copy
-}
-
-/// Copies what the arrival of `node` and its plugins depend on: the group, its running operations
-/// and their releases.
-fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterState {
-    fn copy_entries<'a, K: Ord + Clone + 'a, V: Clone>(
-        from: &BTreeMap<K, V>,
-        keys: impl IntoIterator<Item = &'a K>,
-    ) -> BTreeMap<K, V> {
-        keys.into_iter()
-            .filter_map(|key| Some((key.clone(), from.get(key)?.clone())))
-            .collect()
-    }
-
-    let groups = copy_entries(&state.groups, [group]);
-    let plugins = || groups.values().flat_map(|group| group.plugins.values());
-    let operations = copy_entries(
-        &state.operations,
-        plugins().filter_map(|plugin| plugin.operation.as_ref()),
-    );
-
-    let installed = plugins().filter_map(|plugin| plugin.release.as_ref());
-    let changing = operations
-        .values()
-        .flat_map(|operation| operation.previous.iter().chain([&operation.release]));
-    let releases = copy_entries(&state.releases, installed.chain(changing));
-
-    // The node's place in a removal depends on which other nodes have an Admin API.
-    let steps = operations
-        .values()
-        .flat_map(|operation| &operation.steps)
-        .filter(|step| step.kind == StepKind::Disable);
-    let nodes = copy_entries(
-        &state.nodes,
-        steps.flat_map(|step| step.nodes.keys()).chain([node]),
-    );
-
-    ClusterState {
-        epoch: state.epoch,
-        generation: state.generation,
-        clock: state.clock,
-        feature_level: state.feature_level,
-        approved: copy_entries(&state.approved, [node]),
-        groups,
-        operations,
-        releases,
-        nodes,
-        ..ClusterState::default()
-    }
-}
-
-/// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
-pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
-    let is_registered = state
-        .nodes
-        .get(node)
-        .is_some_and(|record| record.nonce == agent.start.nonce && record.silent_since().is_none());
-    if is_registered {
-        return node_spec(state, node);
-    }
-
-    // Leave out the tasks: another agent may still work on them under the same node name.
-    NodeSpec {
-        task: None,
-        configs: None,
-        ..node_spec(&simulate_arrival(state, node, agent), node)
-    }
 }

@@ -3,7 +3,9 @@
 //!
 //! An undo is an install that the leader expands from a revision. If it undoes a removal, a last
 //! step (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and
-//! deleted. Pins and downgrades are checked when an operation starts, not when it rolls back.
+//! deleted.
+
+use std::collections::BTreeMap;
 
 use kctl_shared::name::PluginName;
 
@@ -34,7 +36,7 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
     let (entities, saved) = if is_removal {
         (operation.entities.clone(), operation.saved.clone())
     } else {
-        Default::default()
+        (BTreeMap::new(), Vec::new())
     };
     revisions.push(Revision {
         number,

@@ -54,19 +54,7 @@ pub(super) fn intervene(
     }
 
     let operation = state.operation(id)?;
-    if operation.phase.has_ended() {
-        let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(rejection_with_status_hint(
-            id,
-            Code::OPERATION_ENDED,
-            message,
-        ));
-    }
-    if !has_room_for(state, operation, &intervention) {
-        let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
-        return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message)
-            .hint(format!("kctl operation abort {id}")));
-    }
+    ensure_may_intervene(state, operation, &intervention)?;
 
     let note = InterventionNote {
         at: at.proposed_at,
@@ -90,7 +78,8 @@ pub(super) fn intervene(
         Intervention::Abort { from, steps } => {
             events.extend(abort::abort(state, at, id, from, reason, steps)?)
         }
-        // The rollback is under way already, so only the request is recorded.
+        // `kctl plugin undo` met an operation that is rolling back already. Only the request id is
+        // recorded, so that a retry of it does not undo the change before this one too.
         Intervention::Undo => {}
     }
 
@@ -106,6 +95,28 @@ pub(super) fn intervene(
         },
     );
     Ok(events)
+}
+
+fn ensure_may_intervene(
+    state: &ClusterState,
+    operation: &Operation,
+    intervention: &Intervention,
+) -> Result<(), Rejection> {
+    let id = &operation.id;
+    if operation.phase.has_ended() {
+        let message = format!("operation {id} has ended: {}", operation.phase.as_str());
+        return Err(rejection_with_status_hint(
+            id,
+            Code::OPERATION_ENDED,
+            message,
+        ));
+    }
+    if !has_room_for(state, operation, intervention) {
+        let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
+        return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message)
+            .hint(format!("kctl operation abort {id}")));
+    }
+    Ok(())
 }
 
 /// Whether the operation may get one more note. The limit never blocks an abort, or an excuse
@@ -141,49 +152,63 @@ pub(super) fn pause_by_policy(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
     // The leader decided on an earlier state, so check that the cause still holds.
-    let is_justified = operation.phase == Phase::Progressing
-        && match &cause {
-            PauseCause::Wave(_) | PauseCause::Step(_) => {
-                operation.required_approval(from).as_ref() == Some(&cause)
-            }
-            PauseCause::Failure(_) => true,
-            PauseCause::Person { .. } => false,
-        };
-    if !is_justified {
+    if !is_pause_justified(operation, from, &cause) {
         return Err(outdated(format!("operation {id} has no reason to pause")));
     }
 
-    let reason = match &cause {
-        // Below feature level 5, `rollout::older_releases::is_pause_for` needs this format.
+    let note = describe_pause(at, &cause, failed_node);
+    let operation = operation_mut(state, id)?;
+    mark_paused(operation, at, cause);
+    operation.interventions.notes.push(note);
+    // Containers that have died so far must not stop the operation again after this pause.
+    forget_vanished_nodes(operation);
+    Ok(vec![Event::Held {
+        operation: id.to_owned(),
+        step: from,
+    }])
+}
+
+fn is_pause_justified(operation: &Operation, step: usize, cause: &PauseCause) -> bool {
+    if operation.phase != Phase::Progressing {
+        return false;
+    }
+    match cause {
+        PauseCause::Wave(_) | PauseCause::Step(_) => {
+            operation.required_approval(step).as_ref() == Some(cause)
+        }
+        PauseCause::Failure(_) => true,
+        // A person's pause arrives as an intervention, never from the policy.
+        PauseCause::Person { .. } => false,
+    }
+}
+
+fn describe_pause(
+    at: LogStamp,
+    cause: &PauseCause,
+    failed_node: Option<NodeId>,
+) -> InterventionNote {
+    let reason = match cause {
+        // Keep this format. Older notes have no `failure` field, so
+        // `rollout::older_releases::is_pause_for` recognizes them by this text.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
         PauseCause::Wave(wave) => format!("after wave {wave}"),
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),
         PauseCause::Person { reason } => reason.clone(),
     };
-    let failure = match (&cause, failed_node) {
+    let failure = match (cause, failed_node) {
         (PauseCause::Failure(failure), Some(node)) => Some(NodeFailure {
             node,
             code: failure.code.clone(),
         }),
         _ => None,
     };
-    let note = InterventionNote {
+    InterventionNote {
         at: at.proposed_at,
         verb: "hold".into(),
         node: None,
         reason,
         failure,
-    };
-
-    let operation = operation_mut(state, id)?;
-    mark_paused(operation, at, cause);
-    operation.interventions.notes.push(note);
-    // A person who lets it continue accepts the nodes that have vanished so far.
-    forget_vanished_nodes(operation);
-    Ok(vec![Event::Held {
-        operation: id.to_owned(),
-        step: from,
-    }])
+    }
 }
 
 /// A rejection that the operation's status explains.

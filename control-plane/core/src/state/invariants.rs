@@ -82,7 +82,8 @@ fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, Strin
 /// Exactly the steps before the cursor are over, and every node of a passed step has a verdict.
 fn check_steps(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     for (index, step) in operation.steps.iter().enumerate() {
-        if (index < operation.cursor) != step.is_over() {
+        let is_before_cursor = index < operation.cursor;
+        if is_before_cursor != step.is_over() {
             fail(
                 "steps-before-the-cursor-are-over",
                 format!("{} step {index}", operation.id),
@@ -157,15 +158,11 @@ fn check_specs(
     operation: &Operation,
     fail: &mut impl FnMut(&'static str, String),
 ) {
-    let is_detached = operation
-        .steps
-        .iter()
-        .any(|step| step.kind == StepKind::Detach && step.phase == StepPhase::Done);
     let is_attaching = operation
         .current_step()
         .is_some_and(|step| step.kind == StepKind::Attach);
-    let is_detaching = operation.kind == OperationKind::Remove && !is_detached;
-    if !is_attaching && !is_detaching {
+    let may_have_configurations = is_attaching || is_removal_before_detach(operation);
+    if !may_have_configurations {
         return;
     }
 
@@ -178,11 +175,20 @@ fn check_specs(
         }
         let spec = node_spec(state, node);
         let plugin_spec = spec.plugins.get(&operation.plugin);
-        if plugin_spec.is_none_or(|plugin| plugin.enabled.is_none()) {
+        let is_enabled = plugin_spec.is_some_and(|plugin| plugin.enabled.is_some());
+        if !is_enabled {
             fail(
                 "enabled-while-configuration-may-refer",
                 format!("{node}: {}", operation.plugin),
             );
         }
     }
+}
+
+fn is_removal_before_detach(operation: &Operation) -> bool {
+    let is_detached = operation
+        .steps
+        .iter()
+        .any(|step| step.kind == StepKind::Detach && step.phase == StepPhase::Done);
+    operation.kind == OperationKind::Remove && !is_detached
 }

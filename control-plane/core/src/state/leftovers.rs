@@ -1,8 +1,9 @@
 //! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
 //! without (an *excused* node) or that is leaving the cluster.
 //!
-//! A removed plugin is in no spec any more, and agents do not touch plugins that no spec names. So
-//! the group remembers these nodes until their agents prove that nothing of the plugin is left.
+//! An agent touches only the plugins in its node's desired state (*spec*), and a removed plugin
+//! would drop out of that. So the group remembers these nodes until their agents prove that nothing
+//! of the plugin is left.
 //!
 //! Until then, a person can still configure the plugin through such a node. That breaks the nodes
 //! without the plugin, so two nodes keep searching Kong's configuration for it.
@@ -62,7 +63,7 @@ fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
         }
     }
 
-    // An aborted dry run does not wait for its node at all.
+    // An aborted dry run ends at once, so the node that fetched its files (`Stage`) may have them.
     let has_unfinished_steps = operation.current_step().is_some();
     if operation.policy.rehearsal_only && has_unfinished_steps {
         nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
@@ -115,8 +116,9 @@ pub(crate) fn scan_task(
         return None;
     }
 
+    let newest_grant = leftover_nodes.values().copied().max()?;
     Some(EntityTask {
-        grant: leftover_nodes.values().copied().max()?,
+        grant: newest_grant,
         // The task belongs to no operation.
         operation: OperationId::default(),
         plugin: plugin.clone(),
@@ -153,21 +155,16 @@ pub(super) fn forget(
     node: &NodeId,
     reported_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let leftover_nodes = state
-        .groups
-        .get_mut(group)
-        .and_then(|group| group.leftovers.get_mut(plugin));
-    let is_current = |grant: &Grant| reported_grant.is_none_or(|reported| reported == *grant);
-    let Some(nodes) = leftover_nodes.filter(|nodes| nodes.get(node).is_some_and(is_current)) else {
-        return Err(outdated(format!(
-            "{plugin} is not a leftover on node {node}"
-        )));
-    };
+    let not_a_leftover = || outdated(format!("{plugin} is not a leftover on node {node}"));
+    let group = state.groups.get_mut(group).ok_or_else(not_a_leftover)?;
+    let nodes = group.leftovers.get_mut(plugin).ok_or_else(not_a_leftover)?;
+    let grant = *nodes.get(node).ok_or_else(not_a_leftover)?;
+    if reported_grant.is_some_and(|reported| reported != grant) {
+        return Err(not_a_leftover());
+    }
 
     nodes.remove(node);
-    if nodes.is_empty()
-        && let Some(group) = state.groups.get_mut(group)
-    {
+    if nodes.is_empty() {
         group.leftovers.remove(plugin);
     }
     // The plugin leaves the node's spec, so the specs get a new generation.

@@ -11,7 +11,7 @@ use super::command::{Command, Event, Rejection};
 use super::configs::Configs;
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
-use super::model::{ClusterState, Group};
+use super::model::{ClusterState, Group, Release};
 use super::operation::{Accepted, Intervention, Operation, OperationKind};
 use super::rejections::outdated;
 
@@ -55,16 +55,9 @@ impl Command {
     /// The lowest level whose members decode the whole command. Every variant is named, so that a
     /// new one needs a decision.
     pub fn level(&self) -> Level {
-        // The first match wins: a command that uses a newer field comes before its plain form.
         match self {
-            Self::RegisterRelease { release } if release.provisional => Level::FIVE,
-            Self::RegisterRelease { release }
-                if !release.libraries.is_empty() || !release.runtime().is_lua() =>
-            {
-                Level::FOUR
-            }
-            Self::RegisterRelease { release } if release.origin.is_some() => Level::THREE,
-            Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
+            // The level of these commands depends on their content.
+            Self::RegisterRelease { release } => level_of_release(release),
             Self::StartOperation { operation } => level_of_operation(operation),
             Self::StartBatch { operations } => operations
                 .iter()
@@ -74,9 +67,19 @@ impl Command {
             Self::ChangeNode { change, .. } => level_of_node_change(change),
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
-            Self::AssignRehearsal { .. }
-            | Self::ConcludeRehearsal { .. }
-            | Self::PruneReleases { .. } => Level::FIVE,
+            Self::SetConfigs { revision, .. } => match &revision.watch {
+                None => Level::TWO,
+                Some(watch) if watch.scopes.is_empty() => Level::FOUR,
+                Some(_) => Level::FIVE,
+            },
+            Self::ChangeEphemeral { change, .. } => match change {
+                EphemeralChange::Excuse {
+                    is_absent: true, ..
+                } => Level::FOUR,
+                _ => Level::THREE,
+            },
+
+            // These use a field or variant that is newer than the command itself.
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::AdvanceCursor {
                 checked: Some(_), ..
@@ -89,29 +92,19 @@ impl Command {
                 what: Intervention::Undo,
                 ..
             } => Level::FIVE,
-            Self::SetConfigs { revision, .. }
-                if revision.watch.iter().any(|watch| !watch.scopes.is_empty()) =>
-            {
-                Level::FIVE
-            }
-            Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
-            Self::ConcludeWatch { .. }
-            | Self::ChangeEphemeral {
-                change:
-                    EphemeralChange::Excuse {
-                        is_absent: true, ..
-                    },
-                ..
-            } => Level::FOUR,
-            Self::ChangeSealingKey { .. } | Self::ChangeEphemeral { .. } => Level::THREE,
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
-            Self::SetConfigs { .. }
-            | Self::AssignConfigApplier { .. }
+
+            // Otherwise a command needs the level that introduced it.
+            Self::AssignRehearsal { .. }
+            | Self::ConcludeRehearsal { .. }
+            | Self::PruneReleases { .. } => Level::FIVE,
+            Self::ConcludeWatch { .. } => Level::FOUR,
+            Self::ChangeSealingKey { .. } => Level::THREE,
+            Self::AssignConfigApplier { .. }
             | Self::ConcludeConfigs { .. }
             | Self::RecordHealed { .. }
             | Self::ChangeAccess { .. } => Level::TWO,
             Self::RegisterNode { .. }
-            | Self::RegisterRelease { .. }
             | Self::Dispatch { .. }
             | Self::Settle { .. }
             | Self::AdvanceCursor { .. }
@@ -133,6 +126,21 @@ impl Command {
     }
 }
 
+/// The level that introduced the newest field which the release uses.
+fn level_of_release(release: &Release) -> Level {
+    if release.provisional {
+        Level::FIVE
+    } else if !release.libraries.is_empty() || !release.runtime().is_lua() {
+        Level::FOUR
+    } else if release.origin.is_some() {
+        Level::THREE
+    } else if !release.signatures.is_empty() {
+        Level::TWO
+    } else {
+        Level::ONE
+    }
+}
+
 /// The level that introduced the newest option which the operation uses.
 fn level_of_operation(operation: &Operation) -> Level {
     let policy = &operation.policy;
@@ -140,7 +148,9 @@ fn level_of_operation(operation: &Operation) -> Level {
     let involves_rehearsal = operation.rehearsal.is_some()
         || policy.rehearsal_only
         || policy.accept.contains(&Accepted::Open);
-    if !policy.purpose.is_change() || involves_rehearsal || policy.drops_values {
+    // For example a fix or an undo, instead of an ordinary change.
+    let has_special_purpose = !policy.purpose.is_change();
+    if has_special_purpose || involves_rehearsal || policy.drops_values {
         Level::FIVE
     } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
         Level::FOUR

@@ -35,13 +35,13 @@ pub(super) fn admit(
 
     // Look up the id first: a retry would otherwise conflict with its own address.
     match state.members.get(&id) {
-        Some(known) if known.address == address && known.is_wanted() => return Ok(vec![event]),
-        Some(known) => {
-            let message = match known.standing {
+        Some(member) if member.address == address && member.is_wanted() => return Ok(vec![event]),
+        Some(member) => {
+            let message = match member.standing {
                 MemberState::Removed => {
                     format!("member id {id} was used before, by a member that was removed")
                 }
-                _ => format!("member id {id} is in use, at {}", known.address.grpc),
+                _ => format!("member id {id} is in use, at {}", member.address.grpc),
             };
             return Err(Rejection::new(Code::MEMBER_ID_REUSED, message)
                 .hint("give the new member an id that was never used, and an empty data_dir"));
@@ -49,6 +49,24 @@ pub(super) fn admit(
         None => {}
     }
 
+    ensure_room_for(state, id, &address)?;
+
+    state.members.insert(
+        id,
+        Member {
+            address,
+            standing: MemberState::Joining,
+        },
+    );
+    Ok(vec![event])
+}
+
+/// Checks that no member has one of these addresses, and that the cluster is not full.
+fn ensure_room_for(
+    state: &ClusterState,
+    id: u64,
+    address: &MemberAddress,
+) -> Result<(), Rejection> {
     let current_members = || {
         state
             .members
@@ -73,15 +91,7 @@ pub(super) fn admit(
         )
         .hint("kctl cluster remove ID"));
     }
-
-    state.members.insert(
-        id,
-        Member {
-            address,
-            standing: MemberState::Joining,
-        },
-    );
-    Ok(vec![event])
+    Ok(())
 }
 
 /// Records a person's decision to remove a member.
@@ -120,6 +130,28 @@ pub fn record_configuration(
     raft_members: &BTreeMap<u64, MemberAddress>,
     voters: &BTreeSet<u64>,
 ) {
+    update_standings(state, raft_members, voters);
+
+    // `founding` marks the first members of a new cluster. Their log entry has no timestamp,
+    // so `record_founding` writes its audit record later.
+    let is_founding =
+        state.is_new() && raft_members.values().any(|address| address.founding);
+    if !is_founding {
+        let learners = raft_members.keys().filter(|id| !voters.contains(id));
+        append_audit_record(
+            state,
+            at,
+            join_with_commas(voters),
+            join_with_commas(learners),
+        );
+    }
+}
+
+fn update_standings(
+    state: &mut ClusterState,
+    raft_members: &BTreeMap<u64, MemberAddress>,
+    voters: &BTreeSet<u64>,
+) {
     // Add unknown members, and promote those that have become voters.
     for (id, address) in raft_members {
         let is_voter = voters.contains(id);
@@ -130,7 +162,7 @@ pub fn record_configuration(
         };
         let member = state.members.entry(*id).or_insert_with(|| Member {
             address: MemberAddress {
-                // This mark matters only in Raft's first log entry; see `is_founding` below.
+                // This mark matters only in Raft's first log entry.
                 founding: false,
                 ..address.clone()
             },
@@ -147,20 +179,6 @@ pub fn record_configuration(
             member.standing = MemberState::Removed;
         }
     }
-
-    // `founding` marks the members that a new cluster starts with. Their log entry has no time, so
-    // `record_founding` writes its audit record later.
-    let is_founding =
-        state.audit.count == 0 && raft_members.values().any(|address| address.founding);
-    if !is_founding {
-        let learners = raft_members.keys().filter(|id| !voters.contains(id));
-        append_audit_record(
-            state,
-            at,
-            join_with_commas(voters),
-            join_with_commas(learners),
-        );
-    }
 }
 
 fn append_audit_record(state: &mut ClusterState, at: LogStamp, voters: String, learners: String) {
@@ -174,9 +192,9 @@ fn append_audit_record(state: &mut ClusterState, at: LogStamp, voters: String, l
 }
 
 /// Records the first members in the audit log with the first command, because their own log entry
-/// has no time.
+/// has no timestamp.
 pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
-    if state.audit.count == 0 && !state.members.is_empty() {
+    if state.is_new() && !state.members.is_empty() {
         let members_in = |wanted| {
             state
                 .members

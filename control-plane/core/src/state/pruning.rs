@@ -14,7 +14,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 
 use super::command::{Event, Rejection};
-use super::history::find_undo_target;
+use super::history::{Revision, find_undo_target};
 use super::model::{ClusterState, Release};
 
 /// Why a release must stay.
@@ -84,14 +84,26 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
     if gives_up_undo {
         return None;
     }
-    state.groups.iter().find_map(|(name, group)| {
-        let history = group.history.get(plugin)?;
-        let target = find_undo_target(history)?;
-        // The revision of a removal names the removed release. An undo brings that release back
-        // only while the removal is the newest revision.
-        let is_earlier_removal = target.is_removal() && history.last() != Some(target);
-        (!is_earlier_removal && target.release == *digest).then(|| Need::Undo(name.clone()))
-    })
+    for (name, group) in &state.groups {
+        if let Some(history) = group.history.get(plugin)
+            && find_release_after_undo(history) == Some(*digest)
+        {
+            return Some(Need::Undo(name.clone()));
+        }
+    }
+    None
+}
+
+/// The release that the next undo would install, if it would install one.
+fn find_release_after_undo(history: &[Revision]) -> Option<Digest> {
+    let target = find_undo_target(history)?;
+    // After "remove v1", an undo brings v1 back. After "remove v1, install v2", it returns to the
+    // state without the plugin. In both cases the target is the removal, which names v1.
+    let is_newest = history.last() == Some(target);
+    if target.is_removal() && !is_newest {
+        return None;
+    }
+    Some(target.release)
 }
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.

@@ -39,7 +39,10 @@ pub fn plan_registration(
             && record.boot == boot
             && record.facts == facts
     });
-    (!is_unchanged).then(|| Command::RegisterNode {
+    if is_unchanged {
+        return None;
+    }
+    Some(Command::RegisterNode {
         node: node.clone(),
         group: group.clone(),
         nonce: nonce.to_owned(),
@@ -65,13 +68,6 @@ pub(super) fn register_node(
     let joined = existing.is_none();
     let has_admin_api_changed =
         existing.is_some_and(|record| record.facts.has_admin_api != facts.has_admin_api);
-    // A leftover is a removed plugin that some nodes still have. A spec asks a node with an Admin
-    // API to scan Kong for its configurations, so gaining or losing that API may change specs.
-    let may_change_scanners = has_admin_api_changed
-        && state
-            .groups
-            .get(&group)
-            .is_some_and(|record| !record.leftovers.is_empty());
 
     match state.nodes.get_mut(&id) {
         Some(node) => {
@@ -83,24 +79,34 @@ pub(super) fn register_node(
             state.nodes.insert(id.clone(), node);
         }
     }
-    if may_change_scanners || joined {
-        state.generation = at.index;
-    }
 
-    // Adjust running operations last, because a node's place in them depends on the facts that were
-    // just stored.
-    // In a removal, the nodes with an Admin API unload the plugin first.
+    // Adjust running operations last, because a node's place in them depends on the stored facts.
     if has_admin_api_changed {
-        for operation in state.operations.values_mut() {
-            if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {
-                step_nodes::reorder_node(operation, &state.nodes, &id);
-            }
-        }
+        follow_admin_api_change(state, at, &id, &group);
     }
     if joined {
+        state.generation = at.index;
         join(state, &id, &group);
     }
     Ok(vec![Event::NodeRegistered { node: id, joined }])
+}
+
+/// Adjusts the work of a node that has gained or lost its Admin API.
+fn follow_admin_api_change(state: &mut ClusterState, at: LogStamp, id: &NodeId, group: &GroupName) {
+    // A leftover is a removed plugin that some nodes still have. Nodes with an Admin API get the
+    // task to scan Kong for its configurations, so that task may move to another node's spec.
+    if let Some(group) = state.groups.get(group)
+        && !group.leftovers.is_empty()
+    {
+        state.generation = at.index;
+    }
+
+    // In a removal, the nodes with an Admin API unload the plugin first.
+    for operation in state.operations.values_mut() {
+        if operation.kind == OperationKind::Remove && !operation.phase.has_ended() {
+            step_nodes::reorder_node(operation, &state.nodes, id);
+        }
+    }
 }
 
 /// Checks that this start of an agent may speak for the node.
@@ -131,22 +137,26 @@ fn validate_agent(
         check_group(id, existing, group)?;
     }
 
-    let lowest_allowed_boot = match existing {
-        Some(record) => Some(record.boot),
-        // For a decommissioned node, `let_in` is the start that a user has approved again.
-        None => state
-            .gone
-            .get(id)
-            .filter(|tombstone| tombstone.nonce == nonce)
-            .and_then(|tombstone| tombstone.let_in),
-    };
-    if lowest_allowed_boot.is_some_and(|lowest| boot < lowest)
+    if let Some(lowest) = find_lowest_allowed_boot(state, id, nonce)
+        && boot < lowest
         && !Mutant::NoIncarnationCheck.is_planted()
     {
         let message = format!("a newer start of the agent of node {id} is already registered");
         return Err(outdated(message).hint("stop the older copy of the agent"));
     }
     Ok(())
+}
+
+/// The oldest start of this installation that may still register; `None` if any start may.
+fn find_lowest_allowed_boot(state: &ClusterState, id: &NodeId, nonce: &str) -> Option<u64> {
+    if let Some(record) = state.nodes.get(id) {
+        return Some(record.boot);
+    }
+    match state.gone.get(id) {
+        // For a decommissioned node, `let_in` is the start that a user has approved again.
+        Some(tombstone) if tombstone.nonce == nonce => tombstone.let_in,
+        _ => None,
+    }
 }
 
 /// Rejects the installation of a decommissioned node, unless a person has approved it again.

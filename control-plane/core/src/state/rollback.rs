@@ -46,29 +46,9 @@ pub(super) fn roll_back(
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
-    ensure_not_rolling_back(operation)?;
-    ensure_reversible(operation)?;
-    batch::ensure_batch_can_roll_back(state, operation)?;
+    ensure_can_roll_back(state, operation, &steps)?;
 
-    // The leader expanded the steps from an earlier state, so check that they still undo the
-    // operation.
-    let are_steps_valid = if operation.kind == OperationKind::Remove {
-        undoes_removal(state, operation, &steps)
-    } else {
-        operation.is_valid_rollback(&steps)
-    };
-    if !are_steps_valid {
-        return Err(outdated(format!(
-            "operation {id} has moved on, so these steps no longer undo it"
-        )));
-    }
-
-    // With no step to undo, the operation ends at once. The exception is a group without a
-    // database: its agents edit kctl's configurations in their declarative files outside of any
-    // step, so the operation must wait until they have restored them.
-    let awaits_declarative_files = state.has_configs_in_files(&operation.group)
-        && configs::has_managed_configs(state, operation);
-    let ends_at_once = steps.is_empty() && !awaits_declarative_files;
+    let ends_at_once = steps.is_empty() && !must_await_declarative_files(state, operation);
 
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
@@ -96,6 +76,37 @@ pub(super) fn roll_back(
     } else {
         Vec::new()
     })
+}
+
+/// Whether a rollback has to wait even if it has no steps. In a group without a database, agents
+/// edit the configurations in their declarative files outside of any step, and must restore them.
+fn must_await_declarative_files(state: &ClusterState, operation: &Operation) -> bool {
+    state.has_configs_in_files(&operation.group) && configs::has_managed_configs(state, operation)
+}
+
+fn ensure_can_roll_back(
+    state: &ClusterState,
+    operation: &Operation,
+    steps: &[Step],
+) -> Result<(), Rejection> {
+    let id = &operation.id;
+    ensure_not_rolling_back(operation)?;
+    ensure_reversible(operation)?;
+    batch::ensure_batch_can_roll_back(state, operation)?;
+
+    // The leader expanded the steps from an earlier state, so check that they still undo the
+    // operation.
+    let are_steps_valid = if operation.kind == OperationKind::Remove {
+        undoes_removal(state, operation, steps)
+    } else {
+        operation.is_valid_rollback(steps)
+    };
+    if !are_steps_valid {
+        return Err(outdated(format!(
+            "operation {id} has moved on, so these steps no longer undo it"
+        )));
+    }
+    Ok(())
 }
 
 /// Rejects the rollback of an operation that has gone too far for one.
@@ -138,6 +149,7 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Step]) -
     let restores_each_node_once = distinct_nodes.len() == nodes.len()
         && distinct_nodes == operation.dispatched_nodes(&[StepKind::Disable]);
 
+    // From the first wave that has a node with an Admin API, all nodes must have one.
     let has_admin_nodes_last = waves
         .iter()
         .skip_while(|wave| !has_node_with_admin_api(&state.nodes, wave))

@@ -27,10 +27,13 @@ pub(super) fn add_joining_node(
     nodes: &BTreeMap<NodeId, Node>,
     node: &NodeId,
 ) {
-    // An ephemeral node that the operation names may have gone and returned.
     let has_ephemeral_nodes = operation.churn.is_some();
-    let is_target = operation.target == Target::AllNodes
-        || (has_ephemeral_nodes && operation.target.includes(node));
+    let is_target = match &operation.target {
+        Target::AllNodes => true,
+        // A named node is in the steps from the start. But an ephemeral one, such as a container,
+        // may have left them and now return.
+        Target::Nodes(named_nodes) => has_ephemeral_nodes && named_nodes.contains(node),
+    };
     if !is_target || operation.interventions.excused.contains_key(node) {
         return;
     }
@@ -68,7 +71,7 @@ fn steps_to_join(operation: &Operation) -> &'static [StepKind] {
     match operation.kind {
         _ if Mutant::JoinersSkipOperations.is_planted() => &[],
         OperationKind::Remove if Mutant::JoinersSkipRemovals.is_planted() => &[],
-        // An aborted removal re-creates entities only when this node has the plugin too.
+        // An aborted removal re-creates configurations only when this node has the plugin too.
         OperationKind::Remove if operation.phase == Phase::RollingBack => &[StepKind::Restore],
         OperationKind::Install | OperationKind::Upgrade => &[StepKind::Enable],
         OperationKind::Remove => &[StepKind::Disable, StepKind::Purge],
@@ -94,6 +97,11 @@ pub(super) fn reorder_node(
 
 /// Moves `node` among the waves of `kind`, so that every node that `goes_early` precedes the
 /// others. A node that is already dispatched (told to act) stays where it is.
+///
+/// ```text
+/// node goes early:  [early] [late] [late node]   becomes  [early] [node] [late] [late]
+/// node goes late:   [early node] [early] [late]  becomes  [early] [early] [late node]
+/// ```
 fn move_between_waves(
     steps: &mut Vec<Step>,
     kind: StepKind,

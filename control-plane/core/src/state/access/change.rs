@@ -10,6 +10,7 @@ use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
+use kctl_shared::time::Timestamp;
 
 use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
 use crate::state::command::{Event, LogStamp, Rejection};
@@ -23,55 +24,6 @@ const RESERVED_FOR_LOGINS: usize = 100;
 const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 /// The most tokens in the state, including revoked and expired ones.
 const MAX_STORED_TOKENS: usize = 2 * MAX_TOKENS;
-
-/// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long
-/// ago.
-fn create_token(
-    state: &mut ClusterState,
-    at: LogStamp,
-    id: String,
-    token: TokenRecord,
-    limit: usize,
-) -> Result<(), Rejection> {
-    let now = at.proposed_at;
-    let tokens = &mut state.access.tokens;
-    if tokens.contains_key(&id) {
-        return Err(Rejection::new(
-            Code::REQUEST_ID_REUSED,
-            format!("there is a token {id} already"),
-        ));
-    }
-
-    let is_kept = |token: &TokenRecord| now.since(token.expires_at) < ENDED_TOKEN_RETENTION_MS;
-    let is_full = match state.feature_level {
-        // These levels also count ended tokens, and their logs must replay as they first did.
-        Level::ONE | Level::TWO => {
-            tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS
-        }
-        _ => tokens.values().filter(|token| token.is_valid(now)).count() >= limit,
-    };
-    if is_full {
-        return Err(Rejection::new(
-            Code::TOO_MANY_TOKENS,
-            format!("a cluster has at most {MAX_TOKENS} valid tokens"),
-        )
-        .hint("revoke some, or give tokens a shorter life with --ttl"));
-    }
-
-    tokens.retain(|_, token| is_kept(token));
-    // Ended tokens only explain errors, so the oldest one makes room.
-    if tokens.len() >= MAX_STORED_TOKENS {
-        let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
-        let oldest = ended
-            .min_by_key(|(_, token)| token.created_at)
-            .map(|(id, _)| id.clone());
-        if let Some(oldest) = oldest {
-            tokens.remove(&oldest);
-        }
-    }
-    tokens.insert(id, token);
-    Ok(())
-}
 
 /// Whether the change was made already.
 pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &AccessChange) -> bool {
@@ -115,13 +67,7 @@ pub(in crate::state) fn change(
         }
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => {
-            // A one-time token is exchanged for a lasting one at a login.
-            let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
-            let limit = if is_login {
-                MAX_TOKENS + RESERVED_FOR_LOGINS
-            } else {
-                MAX_TOKENS
-            };
+            let limit = token_limit_for(&token.purpose);
             create_token(state, at, id, token, limit)?;
         }
         AccessChange::ExchangeToken { used, id, token } => {
@@ -142,6 +88,7 @@ pub(in crate::state) fn change(
                 .ensure_can_certify(state, &subject, &key)?;
             record_join(state, &id, subject, installation, key);
         }
+        // A short-lived node, such as a container, uses the token but gets no record of its join.
         AccessChange::RedeemEphemeral {
             id,
             hash,
@@ -167,6 +114,73 @@ pub(in crate::state) fn change(
         }
     }
     Ok(vec![event])
+}
+
+fn token_limit_for(purpose: &TokenPurpose) -> usize {
+    match purpose {
+        // A one-time token is for a login, which exchanges it for a lasting one.
+        TokenPurpose::Requests { once: true, .. } => MAX_TOKENS + RESERVED_FOR_LOGINS,
+        _ => MAX_TOKENS,
+    }
+}
+
+/// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long
+/// ago.
+fn create_token(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: String,
+    token: TokenRecord,
+    limit: usize,
+) -> Result<(), Rejection> {
+    let now = at.proposed_at;
+    if state.access.tokens.contains_key(&id) {
+        return Err(Rejection::new(
+            Code::REQUEST_ID_REUSED,
+            format!("there is a token {id} already"),
+        ));
+    }
+    if is_at_token_limit(state, now, limit) {
+        return Err(Rejection::new(
+            Code::TOO_MANY_TOKENS,
+            format!("a cluster has at most {MAX_TOKENS} valid tokens"),
+        )
+        .hint("revoke some, or give tokens a shorter life with --ttl"));
+    }
+
+    forget_ended_tokens(state, now);
+    state.access.tokens.insert(id, token);
+    Ok(())
+}
+
+fn is_at_token_limit(state: &ClusterState, now: Timestamp, limit: usize) -> bool {
+    let tokens = state.access.tokens.values();
+    match state.feature_level {
+        // Older versions of kctl also counted ended tokens. Their logs must replay as they first
+        // did, so their feature levels keep that rule.
+        Level::ONE | Level::TWO => tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS,
+        _ => tokens.filter(|token| token.is_valid(now)).count() >= limit,
+    }
+}
+
+/// Whether the token has not expired, or has expired only recently.
+fn is_kept(token: &TokenRecord, now: Timestamp) -> bool {
+    now.since(token.expires_at) < ENDED_TOKEN_RETENTION_MS
+}
+
+fn forget_ended_tokens(state: &mut ClusterState, now: Timestamp) {
+    let tokens = &mut state.access.tokens;
+    tokens.retain(|_, token| is_kept(token, now));
+    // Ended tokens only explain errors, so the oldest one makes room.
+    if tokens.len() >= MAX_STORED_TOKENS {
+        let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
+        let oldest = ended
+            .min_by_key(|(_, token)| token.created_at)
+            .map(|(id, _)| id.clone());
+        if let Some(oldest) = oldest {
+            tokens.remove(&oldest);
+        }
+    }
 }
 
 /// Replaces the one-time token `used_id` by a new one, at the first login with it.
@@ -229,8 +243,6 @@ fn record_join(
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::time::Timestamp;
-
     use super::*;
     use crate::state::access::{Access, Role};
 

@@ -81,38 +81,42 @@ pub fn check_agent(
 
     // An admission records the group and the installation of the node's last join with a token.
     let admission = state.access.admitted.get(node);
-    let has_joined_with_token =
+    let is_admitted =
         admission.is_some_and(|last| last.installation == holder.installation);
 
-    // An ephemeral node, such as a container, has no admission. Only its nonce names a group, and
-    // its token was checked against that group.
-    if !has_joined_with_token && let Some(nonce_group) = nonce::group(nonce) {
-        return if nonce_group == group.as_str() {
-            Ok(())
-        } else {
-            Err(wrong_group(node, nonce_group, group))
-        };
+    // An ephemeral node, such as a container, gets no admission. Instead, its nonce contains the
+    // group that its token was checked against. Other nonces contain no group.
+    if !is_admitted && let Some(nonce_group) = nonce::group(nonce) {
+        return ensure_same_group(node, nonce_group, group);
     }
 
-    // A new installation may take the id of a decommissioned node without approval, so it needs a
-    // token of its own. A cluster without an authority has no such tokens.
-    let replaces_decommissioned_node = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
-    if replaces_decommissioned_node && !has_joined_with_token && state.access.issuer().is_some() {
+    if !is_admitted && needs_new_token(state, node, nonce) {
         return Err(revoked(node, "the node was decommissioned"));
     }
 
-    // The group of a registered node is checked when the node registers.
-    match admission.map(|last| &last.group) {
-        Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
-            Err(wrong_group(node, admitted.as_str(), group))
-        }
+    // A registered node is compared with the group in its record instead, when it registers again.
+    let is_registered = state.nodes.contains_key(node);
+    match admission {
+        Some(last) if !is_registered => ensure_same_group(node, last.group.as_str(), group),
         _ => Ok(()),
     }
 }
 
-fn wrong_group(node: &NodeId, admitted: &str, group: &GroupName) -> Fault {
+/// Whether this installation takes the id of a decommissioned node. That needs no approval, so it
+/// needs a join token. Only a cluster that issues its own certificates has such tokens.
+fn needs_new_token(state: &ClusterState, node: &NodeId, nonce: &str) -> bool {
+    let Some(decommissioned_node) = state.gone.get(node) else {
+        return false;
+    };
+    decommissioned_node.nonce != nonce && state.access.issuer().is_some()
+}
+
+fn ensure_same_group(node: &NodeId, admitted: &str, group: &GroupName) -> Result<(), Fault> {
+    if admitted == group.as_str() {
+        return Ok(());
+    }
     let message =
         format!("node {node} joined with a token for group {admitted}, not for group {group}");
-    Fault::new(Code::WRONG_GROUPING, message)
-        .hint("correct `group` in the agent's configuration, or let it join with another token")
+    Err(Fault::new(Code::WRONG_GROUPING, message)
+        .hint("correct `group` in the agent's configuration, or let it join with another token"))
 }

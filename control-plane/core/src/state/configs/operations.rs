@@ -54,7 +54,8 @@ fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
     let history = history_of(group, plugin);
     let last_removal = history.iter().rposition(Revision::is_removal)?;
     let install = history.get(last_removal + 1)?;
-    install.undo_to.is_none().then_some(install.at)
+    let is_undo = install.undo_to.is_some();
+    if is_undo { None } else { Some(install.at) }
 }
 
 fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [Revision] {
@@ -78,14 +79,15 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
             .is_some_and(Revision::is_removal);
     };
 
-    // A plugin has no release during its first install.
-    let operation = state.running_operation(installed);
-    let may_be_missing = installed.release.is_none()
-        || operation.is_some_and(|operation| operation.kind == OperationKind::Remove);
-    // A finishing operation waits for agents to write the configurations, so they must be allowed
-    // to.
-    let is_finishing = group.configs.finishing.contains_key(plugin);
-    may_be_missing && !is_finishing
+    // A finishing operation waits for agents to write the configurations.
+    if group.configs.finishing.contains_key(plugin) {
+        return false;
+    }
+    let is_first_install = installed.release.is_none();
+    let is_being_removed = state
+        .running_operation(installed)
+        .is_some_and(|operation| operation.kind == OperationKind::Remove);
+    is_first_install || is_being_removed
 }
 
 /// Whether kctl manages configurations of the operation's plugin that are not outdated. Always
@@ -101,8 +103,8 @@ pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Op
         })
 }
 
-/// After an operation's last step, asks for a new comparison of the plugin's configurations if they
-/// may have to change.
+/// After an operation's last step, marks it as finishing if its plugin's configurations may have to
+/// change. Agents then compare them with those in Kong again.
 pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get(id) else {
         return;
@@ -134,14 +136,18 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
 
 /// Whether the configurations come back with this operation, or may have to follow another schema.
 fn can_affect_configs(group: &Group, operation: &Operation) -> bool {
+    let is_dry_run = operation.policy.rehearsal_only;
+    if is_dry_run {
+        return false;
+    }
     let is_rolling_back = operation.phase == Phase::RollingBack;
     match operation.kind {
-        _ if operation.policy.rehearsal_only => false,
         // An aborted removal brings the configurations back.
         OperationKind::Remove => is_rolling_back,
         // Of all installs, only the successful undo of a removal does.
         OperationKind::Install => operation.undo_to.is_some() && !is_rolling_back,
-        // A node has already fitted its declarative file, in the reload that changed the release.
+        // Without a database, the configurations are in a declarative file on each node. The agent
+        // has already adapted that file, in the reload that changed the release.
         OperationKind::Upgrade if group.configs.in_files => false,
         OperationKind::Upgrade if is_rolling_back => has_loaded_older_release(operation),
         // The new release may have another schema.
@@ -152,8 +158,11 @@ fn can_affect_configs(group: &Group, operation: &Operation) -> bool {
 /// Whether the operation is a downgrade or undo that reached some nodes before it rolled back.
 /// These nodes may have dropped the fields that the older release does not know.
 fn has_loaded_older_release(operation: &Operation) -> bool {
-    operation.policy.purpose.goes_back()
-        && !operation.dispatched_nodes(&[StepKind::Restore]).is_empty()
+    if !operation.policy.purpose.goes_back() {
+        return false;
+    }
+    let rolled_back_nodes = operation.dispatched_nodes(&[StepKind::Restore]);
+    !rolled_back_nodes.is_empty()
 }
 
 /// Finds the release that the nodes ran before their present one. Agents need its schema to see

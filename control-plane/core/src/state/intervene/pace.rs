@@ -15,7 +15,7 @@ use kctl_shared::operation_id::OperationId;
 use super::{mark_paused, rejection_with_status_hint, suggest_excuse, unpause};
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, PauseCause, Phase, StepKind};
+use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
 use crate::state::progress::{operation_at_step, operation_mut};
 use crate::state::rollback::ensure_not_rolling_back;
 
@@ -34,7 +34,7 @@ pub(super) fn pause(
         )
         .hint(format!("kctl operation resume {id}")));
     }
-    // An operation whose steps are all over cannot pause: only its end has to be recorded.
+    // This lookup fails if all steps are over. Then nothing is left to pause.
     operation_at_step(state, id, operation.cursor)?;
     mark_paused(operation_mut(state, id)?, at, PauseCause::Person { reason });
     Ok(())
@@ -49,11 +49,23 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
             format!("operation {id} is not paused"),
         ));
     };
-    // A step has a reaction only if more nodes have failed than the policy tolerates.
-    let failed_step = operation
-        .current_step()
-        .filter(|step| operation.reaction_to_failures(step).is_some());
-    if let Some((node, failure)) = failed_step.and_then(|step| step.failed_nodes().next()) {
+    ensure_failures_are_tolerated(operation)?;
+
+    let operation = operation_mut(state, id)?;
+    // Without an approval, the policy would pause the operation again at once.
+    if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
+        approve_current_step(operation);
+    }
+    unpause(operation);
+    Ok(())
+}
+
+fn ensure_failures_are_tolerated(operation: &Operation) -> Result<(), Rejection> {
+    let id = &operation.id;
+    if let Some(step) = operation.current_step()
+        && has_too_many_failures(operation, step)
+        && let Some((node, failure)) = step.failed_nodes().next()
+    {
         let message = format!(
             "operation {id} cannot continue because {node} failed: {}",
             failure.message
@@ -63,14 +75,12 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
             "kctl operation retry {id} --failed-only, {excuse}, or kctl operation abort {id}"
         )));
     }
-
-    let operation = operation_mut(state, id)?;
-    // Without an approval, the policy would pause the operation again at once.
-    if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
-        approve_current_step(operation);
-    }
-    unpause(operation);
     Ok(())
+}
+
+/// Whether the policy answers the failed nodes of `step` with a pause or a rollback.
+fn has_too_many_failures(operation: &Operation, step: &Step) -> bool {
+    operation.reaction_to_failures(step).is_some()
 }
 
 pub(super) fn promote(
@@ -96,11 +106,7 @@ pub(super) fn promote(
 /// Whether the wave at `index` has succeeded, and waits only for its bake or for a person.
 fn can_promote(operation: &Operation, index: usize) -> bool {
     let wave = &operation.steps[index];
-    // Ephemeral nodes may enter a finished wave while it is paused.
-    let may_be_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
-    let is_finished = may_be_refilled || !wave.has_open_nodes();
-    let has_too_many_failures = || operation.reaction_to_failures(wave).is_some();
-    if !is_finished || has_too_many_failures() {
+    if !is_wave_finished(operation, wave) || has_too_many_failures(operation, wave) {
         return false;
     }
     match &operation.interventions.hold {
@@ -115,14 +121,26 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
     }
 }
 
+/// Whether all nodes of the wave have a result. A pod may enter a finished wave during its pause,
+/// and gets no result until the pause ends. So among pods, a paused wave counts as finished.
+fn is_wave_finished(operation: &Operation, wave: &Step) -> bool {
+    let may_have_new_pods = operation.churn.is_some() && operation.phase == Phase::Paused;
+    may_have_new_pods || !wave.has_open_nodes()
+}
+
 /// Approves the current step, so that the operation continues after it. Does nothing if the wave's
 /// verified nodes have gone: their replacement needs its own bake and its own approval.
 fn approve_current_step(operation: &mut Operation) {
-    let were_nodes_replaced = operation.churn.is_some()
-        && operation.current_step().is_some_and(|step| {
-            step.kind == StepKind::Enable && !step.has_verified_nodes() && step.has_open_nodes()
-        });
-    if !were_nodes_replaced {
+    if !were_wave_nodes_replaced(operation) {
         operation.interventions.promoted = Some(operation.cursor);
     }
+}
+
+/// Whether the current wave of an install has lost its verified pods, and waits for new ones.
+fn were_wave_nodes_replaced(operation: &Operation) -> bool {
+    let Some(step) = operation.current_step() else {
+        return false;
+    };
+    let is_wave_among_pods = operation.churn.is_some() && step.kind == StepKind::Enable;
+    is_wave_among_pods && !step.has_verified_nodes() && step.has_open_nodes()
 }

@@ -1,7 +1,8 @@
 //! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the
 //! steps after it.
 //!
-//! The retry appends these steps to the operation. Verified nodes stay verified.
+//! A step has an *entry* with the progress of each of its nodes. The leader copies the remaining
+//! steps, and resets the entries of the nodes to retry. Verified nodes stay verified.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
@@ -24,30 +25,7 @@ pub(super) fn retry(
     mut steps: Vec<Step>,
 ) -> Result<(), Rejection> {
     let operation = operation_at_step(state, id, from)?;
-    if operation.phase != Phase::Paused {
-        return Err(Rejection::new(
-            Code::OPERATION_NOT_PAUSED,
-            format!("operation {id} is not paused"),
-        )
-        .hint(format!(
-            "kctl operation pause {id}, or wait until it ends and install again"
-        )));
-    }
-    // The leader resets the entries of the nodes to retry, so equal entries mean that there are
-    // none.
-    if steps
-        .first()
-        .is_none_or(|first| first.nodes == operation.steps[from].nodes)
-    {
-        let message = format!("no node of operation {id} needs a retry");
-        return Err(Rejection::new(Code::NOTHING_TO_RETRY, message)
-            .hint(format!("kctl operation resume {id}")));
-    }
-    if !is_valid_retry(operation, from, &steps) {
-        return Err(
-            outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
-        );
-    }
+    ensure_can_retry(operation, from, &steps)?;
 
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
@@ -65,6 +43,33 @@ pub(super) fn retry(
     maintenance::drop_non_staying_nodes(state, id);
     // Mark the nodes' desired state as changed.
     state.generation = at.index;
+    Ok(())
+}
+
+fn ensure_can_retry(operation: &Operation, from: usize, steps: &[Step]) -> Result<(), Rejection> {
+    let id = &operation.id;
+    if operation.phase != Phase::Paused {
+        return Err(Rejection::new(
+            Code::OPERATION_NOT_PAUSED,
+            format!("operation {id} is not paused"),
+        )
+        .hint(format!(
+            "kctl operation pause {id}, or wait until it ends and install again"
+        )));
+    }
+    let resets_any_entry = steps
+        .first()
+        .is_some_and(|first| first.nodes != operation.steps[from].nodes);
+    if !resets_any_entry {
+        let message = format!("no node of operation {id} needs a retry");
+        return Err(Rejection::new(Code::NOTHING_TO_RETRY, message)
+            .hint(format!("kctl operation resume {id}")));
+    }
+    if !is_valid_retry(operation, from, steps) {
+        return Err(
+            outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
+        );
+    }
     Ok(())
 }
 

@@ -1,0 +1,413 @@
+//! Words the audit record of each command: its verb, its subject and its detail.
+//!
+//! ```text
+//! verb                 subject             detail
+//! operation.dispatch   the operation's id  step 2: kong-1, kong-2
+//! ```
+//!
+//! Every member of the control plane hashes these texts itself, so all must write the same ones.
+//! A text may therefore change only with a new *feature level*, the version of behaviour that all
+//! members have agreed on.
+
+use kctl_shared::audit::Subject;
+use kctl_shared::level::Level;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::operation_id::OperationId;
+
+use super::AuditDraft;
+use crate::state::command::Command;
+use crate::state::operation::Operation;
+use crate::state::stored::audit::join_with_commas;
+
+/// Drafts the record for the start of an operation.
+pub(super) fn describe_start(operation: &Operation) -> AuditDraft {
+    // With this flag, the caller vouches that Kong has no configuration of the plugin to remove.
+    let confirmation = if operation.policy.configs_gone {
+        "; --configs-gone: confirmed by the caller, not checked"
+    } else {
+        ""
+    };
+    AuditDraft {
+        verb: if operation.policy.rehearsal_only {
+            "rehearse"
+        } else {
+            operation.kind.as_str()
+        },
+        subject: Subject {
+            group: operation.group.to_string(),
+            plugin: operation.plugin.to_string(),
+            ..operation_subject(&operation.id)
+        },
+        reason: operation.reason.clone(),
+        // The id of a batch is the request id of the command that started all its operations.
+        request_id: operation
+            .batch
+            .clone()
+            .unwrap_or_else(|| operation.request_id.clone()),
+        detail: format!("{} {}{confirmation}", operation.version, operation.release),
+        who: None,
+    }
+}
+
+/// Drafts the record of a command with the texts of feature level `level`. [`Command`] documents
+/// what each command does.
+pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
+    match command {
+        Command::RegisterNode {
+            node, group, boot, ..
+        } => AuditDraft {
+            who: Some(["node/", node.as_str()].concat()),
+            ..AuditDraft::new(
+                "node.register",
+                Subject {
+                    node: node.to_string(),
+                    ..group_subject(group)
+                },
+                format!("start {boot}"),
+            )
+        },
+        Command::RegisterRelease { release } => AuditDraft::new(
+            "release.register",
+            Subject {
+                plugin: release.plugin.to_string(),
+                ..Subject::default()
+            },
+            format!("{} {}", release.version, release.digest),
+        ),
+        Command::PruneReleases {
+            plugin,
+            releases,
+            reason,
+            ..
+        } => AuditDraft::new(
+            "release.prune",
+            Subject {
+                plugin: plugin.to_string(),
+                ..Subject::default()
+            },
+            join_with_commas(
+                releases
+                    .iter()
+                    .map(|(digest, version)| format!("{version} {digest}")),
+            ),
+        )
+        .with_reason(reason),
+        Command::StartOperation { operation } => describe_start(operation),
+        // Never reached. The caller describes each operation of a batch with `describe_start`, and
+        // the arrivals and departures of containers get no records.
+        Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
+        Command::Dispatch {
+            operation,
+            step,
+            nodes,
+        } => AuditDraft::new(
+            "operation.dispatch",
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(nodes)),
+        ),
+        Command::Settle {
+            operation,
+            step,
+            verdicts,
+            ..
+        } => AuditDraft::new(
+            "operation.settle",
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(verdicts.keys())),
+        ),
+        Command::AssignRehearsal {
+            operation,
+            step,
+            node,
+        } => AuditDraft::new(
+            "operation.rehearse",
+            operation_subject(operation),
+            format!("step {step}: {node}"),
+        ),
+        Command::ConcludeRehearsal {
+            operation, report, ..
+        } => AuditDraft::new(
+            "operation.rehearsed",
+            operation_subject(operation),
+            format!(
+                "configurations: {} of {}; failures: {}",
+                report.rehearsed,
+                report.configurations,
+                report.failures().count()
+            ),
+        ),
+        Command::AdvanceCursor {
+            operation,
+            from,
+            summary,
+            ..
+        } => AuditDraft::new(
+            "operation.advance",
+            operation_subject(operation),
+            describe_advance(*from, summary, level),
+        ),
+        Command::Reroute {
+            operation,
+            from,
+            phase,
+            error,
+            ..
+        } => {
+            let why = error
+                .as_ref()
+                .map(|error| format!(": {}", error.code))
+                .unwrap_or_default();
+            AuditDraft::new(
+                "operation.reroute",
+                operation_subject(operation),
+                format!("at step {from}, {}{why}", phase.as_str()),
+            )
+        }
+        Command::AssignApplier {
+            operation, node, ..
+        } => AuditDraft::new(
+            "operation.applier",
+            Subject {
+                node: node.to_string(),
+                ..operation_subject(operation)
+            },
+            String::new(),
+        ),
+        Command::RecordEntities {
+            operation,
+            step,
+            entities,
+            ..
+        } => AuditDraft::new(
+            "operation.record-entities",
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(entities.keys())),
+        ),
+        Command::ConcludeAttach {
+            operation,
+            from,
+            refused,
+            summary,
+        } => {
+            let without = if refused.is_empty() {
+                String::new()
+            } else {
+                format!(" without {}", join_with_commas(refused.keys()))
+            };
+            AuditDraft::new(
+                "operation.attached",
+                operation_subject(operation),
+                format!("step {from}: {summary}{without}"),
+            )
+        }
+        Command::Pin {
+            group,
+            plugin,
+            version,
+        } => {
+            let subject = Subject {
+                plugin: plugin.to_string(),
+                ..group_subject(group)
+            };
+            match version {
+                Some(version) => AuditDraft::new("plugin.pin", subject, version.clone()),
+                None => AuditDraft::new("plugin.unpin", subject, String::new()),
+            }
+        }
+        Command::MintSealingKey { .. } => {
+            AuditDraft::new("cluster.sealing-key", Subject::default(), String::new())
+        }
+        Command::ChangeSealingKey { sealing, .. } => AuditDraft::new(
+            "cluster.sealing-key",
+            Subject::default(),
+            sealing.key.clone(),
+        ),
+        Command::FinishOperation {
+            operation, phase, ..
+        } => AuditDraft::new(
+            "operation.finish",
+            operation_subject(operation),
+            phase.to_string(),
+        ),
+        Command::Relapse {
+            operation,
+            step,
+            failures,
+        } => AuditDraft::new(
+            "operation.relapse",
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(failures.keys())),
+        ),
+        Command::Hold {
+            operation, from, ..
+        } => AuditDraft::new(
+            "operation.hold",
+            operation_subject(operation),
+            format!("at step {from}"),
+        ),
+        Command::Intervene {
+            operation,
+            request,
+            reason,
+            what,
+        } => AuditDraft {
+            verb: "operation.step-in",
+            subject: Subject {
+                node: what.node().map(ToString::to_string).unwrap_or_default(),
+                ..operation_subject(operation)
+            },
+            reason: reason.clone(),
+            request_id: request.id.clone(),
+            detail: what.as_str().into(),
+            who: None,
+        },
+        Command::ForgetLeftover {
+            group,
+            plugin,
+            node,
+            ..
+        } => AuditDraft::new(
+            "leftover.forget",
+            Subject {
+                plugin: plugin.to_string(),
+                node: node.to_string(),
+                ..group_subject(group)
+            },
+            String::new(),
+        ),
+        Command::AdmitMember {
+            id,
+            address,
+            reason,
+        } => AuditDraft::new("member.admit", member_subject(*id), address.grpc.clone())
+            .with_reason(reason),
+        Command::DismissMember { id, reason } => {
+            AuditDraft::new("member.dismiss", member_subject(*id), String::new())
+                .with_reason(reason)
+        }
+        Command::ChangeNode {
+            node,
+            change,
+            reason,
+        } => {
+            AuditDraft::new(change.verb(), node_subject(node), change.detail()).with_reason(reason)
+        }
+        Command::SetConfigs { group, revision } => AuditDraft {
+            reason: revision.reason.clone(),
+            request_id: revision.request.id.clone(),
+            ..AuditDraft::new(
+                "config.set",
+                group_subject(group),
+                format!("revision {}: {}", revision.number, revision.summary),
+            )
+        },
+        Command::AssignConfigApplier { group, node, .. } => AuditDraft::new(
+            "config.applier",
+            Subject {
+                node: node.to_string(),
+                ..group_subject(group)
+            },
+            String::new(),
+        ),
+        Command::ConcludeConfigs { group, refused, .. } => {
+            let without = if refused.is_empty() {
+                String::new()
+            } else {
+                format!("without {}", join_with_commas(refused.keys()))
+            };
+            AuditDraft::new("config.applied", group_subject(group), without)
+        }
+        Command::ConcludeWatch {
+            group,
+            revision,
+            outcome,
+        } => {
+            // The leader has watched the traffic after a change of configurations.
+            let result = match (&outcome.undo_failure, &outcome.harm) {
+                (Some(undo_failure), _) => undo_failure.code.to_string(),
+                (None, Some(harm)) => harm.code.to_string(),
+                (None, None) => outcome.checked.clone(),
+            };
+            AuditDraft::new(
+                "config.watched",
+                group_subject(group),
+                format!("revision {revision}: {result}"),
+            )
+        }
+        Command::RecordHealed {
+            group,
+            node,
+            healed,
+            ..
+        } => AuditDraft::new(
+            "config.heal",
+            Subject {
+                node: node.to_string(),
+                ..group_subject(group)
+            },
+            healed.what.join("; "),
+        ),
+        Command::ChangeGroup {
+            group,
+            change,
+            reason,
+        } => AuditDraft::new(change.verb(), group_subject(group), change.detail())
+            .with_reason(reason),
+        Command::ChangeAccess { change, reason } => {
+            AuditDraft::new(change.verb(), Subject::default(), change.detail(level))
+                .with_reason(reason)
+        }
+        Command::RaiseFeatureLevel { level } => AuditDraft::new(
+            "cluster.feature-level",
+            Subject::default(),
+            level.to_string(),
+        ),
+        Command::ApproveNode {
+            node,
+            epoch,
+            reason,
+        } => AuditDraft::new(
+            "node.approve",
+            node_subject(node),
+            format!("from epoch {epoch}"),
+        )
+        .with_reason(reason),
+    }
+}
+
+fn describe_advance(step: usize, summary: &str, level: Level) -> String {
+    // Members below level 4 write no colon, and the hash covers this text.
+    if level < Level::FOUR || summary.is_empty() {
+        format!("step {step} is over {summary}")
+    } else {
+        format!("step {step} is over: {summary}")
+    }
+}
+
+fn operation_subject(operation: &OperationId) -> Subject {
+    Subject {
+        operation: operation.to_string(),
+        ..Subject::default()
+    }
+}
+
+fn group_subject(group: &GroupName) -> Subject {
+    Subject {
+        group: group.to_string(),
+        ..Subject::default()
+    }
+}
+
+fn node_subject(node: &NodeId) -> Subject {
+    Subject {
+        node: node.to_string(),
+        ..Subject::default()
+    }
+}
+
+fn member_subject(id: u64) -> Subject {
+    Subject {
+        member: id.to_string(),
+        ..Subject::default()
+    }
+}

@@ -1,0 +1,194 @@
+//! Passes the *barrier*, the check that ends a step of an operation, and moves the operation's
+//! *cursor* to the next step.
+//!
+//! All nodes of the step must have a verdict, and must have stayed healthy for a set time, the
+//! *bake*. The leader decided on an earlier state, so this checks everything again, and rejects
+//! the command as *superseded* if the decision no longer holds.
+//!
+//! A *grant* is the log position that gave a node its task. Setting `state.generation` marks that
+//! the desired state of some node has changed.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+use kctl_shared::mutant::Mutant;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::spec::Grant;
+
+use super::{operation_at_step, operation_mut, superseded};
+use crate::state::command::{Event, LogStamp, Rejection};
+use crate::state::model::ClusterState;
+use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use crate::state::{batch, churn, configs, entities, fence};
+
+/// Passes the barrier after step `from`, which moves the cursor to the next step.
+///
+/// `checked` says what the step has checked on traffic. `scanned` is the grant of the scan for
+/// plugin configurations that the leader relied on.
+pub(in crate::state) fn advance(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    from: usize,
+    summary: String,
+    checked: Option<String>,
+    scanned: Option<Grant>,
+) -> Result<Vec<Event>, Rejection> {
+    let operation = operation_at_step(state, id, from)?;
+    ensure_barrier_can_pass(state, at, operation, from, scanned)?;
+
+    // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
+    let failed_nodes: Vec<_> = operation.steps[from]
+        .failed_nodes()
+        .map(|(node, _)| node.clone())
+        .collect();
+    let operation = operation_mut(state, id)?;
+    for later_step in &mut operation.steps[from + 1..] {
+        later_step
+            .nodes
+            .retain(|node, _| !failed_nodes.contains(node));
+    }
+
+    operation.steps[from].checked = checked;
+    pass_barrier(operation, at, from, summary);
+    // After the last step, have the plugin's configurations compared with Kong again.
+    configs::begin_finishing(state, at, id);
+    state.generation = at.index;
+    Ok(vec![Event::BarrierPassed {
+        operation: id.to_owned(),
+        step: from,
+    }])
+}
+
+fn ensure_barrier_can_pass(
+    state: &ClusterState,
+    at: LogStamp,
+    operation: &Operation,
+    from: usize,
+    scanned: Option<Grant>,
+) -> Result<(), Rejection> {
+    let id = &operation.id;
+    let step = &operation.steps[from];
+
+    ensure_step_succeeded(state, operation, step)?;
+    if operation.phase == Phase::Paused || operation.required_approval(from).is_some() {
+        return Err(superseded(id, "it is paused"));
+    }
+    if operation
+        .baking_until(from)
+        .is_some_and(|until| at.proposed_at < until)
+    {
+        return Err(superseded(id, "the wave has not baked for long enough"));
+    }
+
+    ensure_batch_is_ready(state, operation)?;
+    ensure_earlier_barriers_passed(operation, from)?;
+    // A removal needs a fresh scan that found no configuration of the plugin in Kong.
+    fence::check(state, operation, from, scanned)?;
+    // The step that re-creates deleted configurations ends with a command of its own.
+    if step.kind == StepKind::Attach {
+        return Err(superseded(
+            id,
+            "this step ends only with a report of the re-created entities",
+        ));
+    }
+    Ok(())
+}
+
+fn ensure_step_succeeded(
+    state: &ClusterState,
+    operation: &Operation,
+    step: &Step,
+) -> Result<(), Rejection> {
+    let id = &operation.id;
+    if let Some((node, _)) = step.open_nodes().next() {
+        return Err(superseded(id, &format!("node {node} has no verdict yet")));
+    }
+    if churn::has_run_out_of_nodes(state, operation) {
+        return Err(superseded(id, "all its nodes have gone"));
+    }
+    let has_failures = step.failed_nodes().next().is_some();
+    let exceeds_failure_policy = operation.reaction_to_failures(step).is_some();
+    if exceeds_failure_policy || (has_failures && step.kind.must_succeed_everywhere()) {
+        return Err(superseded(
+            id,
+            "too many nodes failed for the barrier to be passed",
+        ));
+    }
+    // A rehearsal compares the former and the new release in temporary Kongs.
+    if step.kind == StepKind::Preflight
+        && let Some(rehearsal) = &operation.rehearsal
+        && !rehearsal.allows_reload()
+    {
+        return Err(superseded(id, "its rehearsal has not passed"));
+    }
+    Ok(())
+}
+
+/// Checks the *siblings*: the operations that must succeed or roll back together with this one.
+fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+    let id = &operation.id;
+    batch::ensure_no_sibling_rolls_back(state, operation)?;
+    if let Some(other) = batch::find_unready_sibling(state, operation)
+        && !Mutant::BatchInHalves.is_planted()
+    {
+        return Err(superseded(
+            id,
+            &format!("operation {} of the same batch is not ready yet", other.id),
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that all earlier steps are over. A removal must also have passed the barriers that `step`
+/// depends on: it unloads the plugin only after its configurations are deleted (`Detach`), and
+/// deletes files only after all nodes have unloaded it (`Disable`).
+pub(super) fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<(), Rejection> {
+    let kind = operation.steps[step].kind;
+    if Mutant::GuardOnlyAtPropose.is_planted() {
+        return Ok(());
+    }
+    if operation.steps[..step].iter().any(|step| !step.is_over()) {
+        return Err(superseded(&operation.id, "an earlier step is not over"));
+    }
+
+    if operation.kind != OperationKind::Remove {
+        return Ok(());
+    }
+    let has_passed = |wanted: StepKind| {
+        operation.steps[..step]
+            .iter()
+            .rfind(|step| step.kind == wanted)
+            .is_some_and(|step| step.phase == StepPhase::Done)
+    };
+    let is_allowed = match kind {
+        StepKind::Disable => has_passed(StepKind::Detach),
+        StepKind::Purge => has_passed(StepKind::Detach) && has_passed(StepKind::Disable),
+        _ => true,
+    };
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(superseded(
+            &operation.id,
+            "the barrier before this step was not passed",
+        ))
+    }
+}
+
+/// Passes the barrier after step `from`; the caller has checked everything.
+pub(in crate::state) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
+    let step = &mut operation.steps[from];
+    step.phase = StepPhase::Done;
+    step.started_at.get_or_insert(at.proposed_at);
+    step.finished_at = Some(at.proposed_at);
+    step.summary = summary;
+    operation.cursor = from + 1;
+
+    match operation.current_step().map(|next| next.kind) {
+        // The applier is the node that writes the plugin's configurations to Kong. It is released
+        // after the last step, and gets a new grant for the step that re-creates them.
+        None => operation.applier = None,
+        Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
+        Some(_) => {}
+    }
+}

@@ -9,6 +9,8 @@
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
 
+mod event;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::configs::HealReport;
@@ -32,6 +34,8 @@ use super::operation::{
     Intervention, Operation, PauseCause, Phase, Rehearser, RequestKey, Step, Verdict,
 };
 use super::sealing::Sealing;
+
+pub use event::Event;
 
 /// The position of a command in the log, and the time at which it was proposed. `apply` never lets
 /// that time go back.
@@ -66,7 +70,7 @@ pub enum Command {
         boot: u64,
         facts: NodeFacts,
     },
-    /// A majority of members holds the artifact.
+    /// A majority of members has stored the release's files, so it enters the catalogue.
     RegisterRelease { release: Release },
     /// Deletes releases of a plugin from the catalogue, all or none. From feature level 5.
     PruneReleases {
@@ -88,8 +92,8 @@ pub enum Command {
         step: usize,
         nodes: Vec<NodeId>,
     },
-    /// Dispatches the preflight to one node, together with the rehearsal. A node that has passed
-    /// the preflight repeats it.
+    /// Chooses the node that compares the former and the new release in temporary Kongs. It does so
+    /// in the step that tests the release, which it repeats if it has passed it already.
     AssignRehearsal {
         operation: OperationId,
         step: usize,
@@ -127,7 +131,7 @@ pub enum Command {
         scanned: Option<Grant>,
     },
     /// Interrupts the current step and continues with other steps: a rollback, or a removal that
-    /// must detach again.
+    /// starts over, because a new entity of its plugin has appeared.
     Reroute {
         operation: OperationId,
         from: usize,
@@ -143,8 +147,8 @@ pub enum Command {
         #[serde(default)]
         replaces: Option<Grant>,
     },
-    /// Allows deleting these entities (id to "scope target"). A majority of members holds them
-    /// complete and sealed, in the artifact `saved`.
+    /// Allows deleting these entities. The map says for each id what the entity is attached to. A
+    /// majority of members holds sealed copies of them, in the file with the digest `saved`.
     RecordEntities {
         operation: OperationId,
         step: usize,
@@ -172,8 +176,8 @@ pub enum Command {
     FinishOperation {
         operation: OperationId,
         phase: Phase,
-        /// Configurations of the plugin that clients do not get, by id. With an empty id, it is
-        /// unknown which.
+        /// The plugin's configurations that Kong does not serve, by id, each with the reason. The
+        /// id is an empty string if it is unknown which configuration is affected.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         unserved: BTreeMap<String, Failure>,
     },
@@ -236,8 +240,8 @@ pub enum Command {
         node: NodeId,
         change: EphemeralChange,
     },
-    /// A person changes the plugin configurations that kctl manages in a group. `revision` is
-    /// complete.
+    /// A person changes the plugin configurations that kctl manages in a group. `revision`
+    /// describes the whole new set, not only the difference.
     SetConfigs {
         group: GroupName,
         revision: Box<ConfigRevision>,
@@ -291,131 +295,6 @@ pub enum Command {
         replaces: Option<String>,
         /// Whether the new key also replaces the one from [`Self::MintSealingKey`].
         minted: bool,
-    },
-}
-
-/// What an accepted command has done.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
-    NodeRegistered {
-        node: NodeId,
-        joined: bool,
-    },
-    ReleaseRegistered {
-        plugin: String,
-        version: String,
-        digest: String,
-    },
-    ReleasesPruned {
-        plugin: String,
-        count: usize,
-    },
-    OperationStarted {
-        operation: OperationId,
-    },
-    Dispatched {
-        operation: OperationId,
-        step: usize,
-        nodes: Vec<NodeId>,
-    },
-    Settled {
-        operation: OperationId,
-        step: usize,
-        nodes: Vec<NodeId>,
-    },
-    RehearsalConcluded {
-        operation: OperationId,
-    },
-    BarrierPassed {
-        operation: OperationId,
-        step: usize,
-    },
-    Rerouted {
-        operation: OperationId,
-        step: usize,
-    },
-    ApplierAssigned {
-        operation: OperationId,
-        node: NodeId,
-    },
-    EntitiesRecorded {
-        operation: OperationId,
-        count: usize,
-    },
-    EntitiesAttached {
-        operation: OperationId,
-        refused: usize,
-    },
-    SealingKeyMinted,
-    SealingKeyChanged,
-    Pinned {
-        plugin: String,
-        version: Option<String>,
-    },
-    OperationFinished {
-        operation: OperationId,
-        phase: Phase,
-    },
-    Relapsed {
-        operation: OperationId,
-        step: usize,
-        nodes: Vec<NodeId>,
-    },
-    Held {
-        operation: OperationId,
-        step: usize,
-    },
-    Intervened {
-        operation: OperationId,
-        verb: String,
-    },
-    LeftoverForgotten {
-        node: NodeId,
-        plugin: String,
-    },
-    MemberAdmitted {
-        id: u64,
-    },
-    MemberDismissed {
-        id: u64,
-    },
-    NodeApproved {
-        node: NodeId,
-    },
-    NodeChanged {
-        node: NodeId,
-        verb: String,
-    },
-    ConfigsSet {
-        group: GroupName,
-        revision: u32,
-    },
-    ConfigApplierAssigned {
-        group: GroupName,
-        node: NodeId,
-    },
-    ConfigsApplied {
-        group: GroupName,
-        revision: u32,
-        refused: usize,
-    },
-    ConfigsWatched {
-        group: GroupName,
-        revision: u32,
-    },
-    ConfigsHealed {
-        group: GroupName,
-        node: NodeId,
-    },
-    GroupChanged {
-        group: GroupName,
-        verb: String,
-    },
-    AccessChanged {
-        verb: String,
-    },
-    FeatureLevelRaised {
-        level: Level,
     },
 }
 

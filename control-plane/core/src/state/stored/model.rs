@@ -7,17 +7,19 @@
 //! so that an undo can re-create them. They are stored *sealed* (encrypted) in an *artifact*, a
 //! file outside of this state that is named by its digest.
 
+mod node;
+mod release;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, KongFacts, KongState, Runtime, SERVER_FILE};
+use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -26,10 +28,16 @@ use super::audit::Audit;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
-use super::operation::{Operation, Step};
+use super::operation::Operation;
 use super::sealing::Sealing;
 use super::target::Target;
 use super::window::Window;
+
+pub use node::{
+    Decommissioning, Ephemeral, Node, NodeFacts, NodeTombstone, has_admin_api,
+    has_node_with_admin_api, has_node_without_admin_api,
+};
+pub use release::{Release, RockOrigin};
 
 /// Ended operations that are kept for `operation list`; the oldest go first, and their request ids
 /// with them.
@@ -44,7 +52,7 @@ pub const MAX_RELEASES: usize = 10_000;
 pub struct ClusterState {
     /// Raised when a cluster is restored from a backup: agents refuse anything older.
     pub epoch: u64,
-    /// Log index of the last entry that changed any node's spec.
+    /// Log index of the last entry that changed the desired state of any node.
     pub generation: u64,
     /// The latest time of any command; it never goes back.
     pub clock: Timestamp,
@@ -88,30 +96,6 @@ pub struct Hold {
     /// For a node: it is also taken out of its load balancer.
     #[serde(default)]
     pub drain: bool,
-}
-
-/// A node that is being decommissioned.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decommissioning {
-    /// The grant under which its agent removes everything that kctl put there.
-    pub grant: Grant,
-    pub since: Timestamp,
-    pub reason: String,
-    /// Its agent removes nothing, and only stops managing the plugins.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keeps_plugins: bool,
-}
-
-/// A node that was decommissioned.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeTombstone {
-    /// The agent's installation that may not return without approval.
-    pub nonce: String,
-    pub at: Timestamp,
-    /// Set if a person has approved the installation again, and it has not connected since. Holds
-    /// the lowest [`Node::boot`] with which it may return.
-    #[serde(default)]
-    pub let_in: Option<u64>,
 }
 
 /// The key for saved entities. Its `Debug` output hides the bytes, so that no log shows them.
@@ -203,217 +187,6 @@ pub struct Plugin {
     pub pinned: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
-    pub group: GroupName,
-    /// Random id, made once per installation of an agent. It distinguishes another installation
-    /// from a restart.
-    pub nonce: String,
-    /// The number of the agent's latest start. It grows with each restart.
-    pub boot: u64,
-    pub joined_at: Timestamp,
-    pub facts: NodeFacts,
-    /// While set, the agent changes nothing on the node.
-    #[serde(default)]
-    pub hold: Option<Hold>,
-    #[serde(default)]
-    pub leaving: Option<Decommissioning>,
-    /// The grant of the latest request to retry. It lets the agent repeat changes that have failed.
-    #[serde(default)]
-    pub anew: Option<Grant>,
-    /// The log entry since which the node has its current installation. What an agent verified
-    /// before that entry no longer counts.
-    #[serde(default)]
-    pub since: Grant,
-    /// A person approved this installation in place of another one. Plugins placed by the former
-    /// one still belong to kctl.
-    #[serde(default)]
-    pub succeeds: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ephemeral: Option<Ephemeral>,
-}
-
-/// Marks a node that comes and goes without a person.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ephemeral {
-    /// How long the node may be silent until it is forgotten.
-    pub forget_after_ms: u64,
-    /// Since when operations go on without it.
-    pub silent_since: Option<Timestamp>,
-    /// It is silent, and probably has no running Kong.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_absent: bool,
-}
-
-impl Node {
-    pub fn new(
-        group: GroupName,
-        nonce: String,
-        boot: u64,
-        joined_at: Timestamp,
-        facts: NodeFacts,
-    ) -> Self {
-        Self {
-            group,
-            nonce,
-            boot,
-            joined_at,
-            facts,
-            hold: None,
-            leaving: None,
-            anew: None,
-            since: Grant::default(),
-            succeeds: false,
-            ephemeral: None,
-        }
-    }
-
-    /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells
-    /// two nodes of one name apart.
-    pub fn arrival_grant(&self) -> Option<Grant> {
-        self.ephemeral.is_some().then_some(self.since)
-    }
-
-    /// See [`Ephemeral::silent_since`].
-    pub fn silent_since(&self) -> Option<Timestamp> {
-        self.ephemeral.as_ref()?.silent_since
-    }
-
-    /// Whether operations include the node: it is neither leaving, nor ephemeral and silent.
-    pub fn is_staying(&self) -> bool {
-        self.leaving.is_none() && self.silent_since().is_none()
-    }
-
-    /// Whether the node is leaving with its plugins.
-    pub fn keeps_plugins(&self) -> bool {
-        self.leaving
-            .as_ref()
-            .is_some_and(|leaving| leaving.keeps_plugins)
-    }
-
-    /// The grant under which a leaving node removes everything. It is newer than
-    /// [`Decommissioning::grant`] if a person made the node try again. `None` if the node is not
-    /// leaving.
-    pub fn leaving_grant(&self) -> Option<Grant> {
-        let leaving = self.leaving.as_ref()?;
-        Some(self.latest_grant(leaving.grant))
-    }
-
-    /// `grant`, or a later one under which a person made the node try again.
-    pub fn latest_grant(&self, grant: Grant) -> Grant {
-        grant.max(self.anew.unwrap_or_default())
-    }
-}
-
-/// Whether Kong on the node has an Admin API, which accepts entities. False for an unknown node.
-pub fn has_admin_api(nodes: &BTreeMap<NodeId, Node>, node: &NodeId) -> bool {
-    nodes
-        .get(node)
-        .is_some_and(|record| record.facts.has_admin_api)
-}
-
-pub fn has_node_with_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
-    step.nodes.keys().any(|node| has_admin_api(nodes, node))
-}
-
-pub fn has_node_without_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
-    step.nodes.keys().any(|node| !has_admin_api(nodes, node))
-}
-
-/// The facts about a node's Kong that decisions need. They are replicated; data that changes often
-/// stays in memory only.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeFacts {
-    pub has_admin_api: bool,
-    /// Hash over the datastore's address; empty without a datastore.
-    pub datastore: String,
-    /// For how long Kong's workers may still use an entity after its deletion.
-    pub propagation_ms: u64,
-}
-
-impl NodeFacts {
-    /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so
-    /// the `known` ones stay.
-    pub fn from_report(known: Option<&Node>, kong: &KongFacts) -> Self {
-        match known {
-            Some(known) if kong.state != KongState::Running => known.facts.clone(),
-            _ => Self {
-                has_admin_api: kong.has_admin_api,
-                datastore: kong.datastore.clone(),
-                propagation_ms: kong.propagation_ms,
-            },
-        }
-    }
-}
-
-/// An immutable (plugin, version, digest).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
-    pub plugin: PluginName,
-    pub version: String,
-    pub digest: Digest,
-    pub files: Vec<FileEntry>,
-    pub registered_at: Timestamp,
-    /// An operation with this release has succeeded once, so it stays in the catalogue for a later
-    /// undo.
-    pub retained: bool,
-    /// Only dry runs have uploaded or used it. While none runs, other content may take its version.
-    /// From feature level 5.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub provisional: bool,
-    /// Modules that travel with it beside its own directory, paths relative to a Lua root.
-    #[serde(default)]
-    pub extras: Vec<FileEntry>,
-    /// The nginx settings that the plugin declares to need.
-    #[serde(default)]
-    pub nginx: Vec<NginxSetting>,
-    /// See [`kctl_shared::signature`].
-    #[serde(default)]
-    pub signatures: BTreeSet<String>,
-    /// Only the first upload sets it, so an uploader cannot redirect the upgrades of an existing
-    /// release.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Box<RockOrigin>>,
-    /// The rocks of servers that were packed with the plugin. Only the first upload sets them, too.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub libraries: Vec<RockOrigin>,
-}
-
-impl Release {
-    /// The bytes of all its files.
-    pub fn size(&self) -> u64 {
-        self.files
-            .iter()
-            .chain(&self.extras)
-            .map(|file| file.size)
-            .sum()
-    }
-
-    /// The path of the options for a Go plugin's server, or of a compiled library. Members and
-    /// agents below feature level 5 reject an artifact with either.
-    pub fn find_server_options_or_compiled_library(&self) -> Option<&str> {
-        let server_options = self
-            .files
-            .iter()
-            .find(|file| file.path == SERVER_FILE && !self.runtime().is_lua());
-        let library = self.extras.iter().find(|file| !file.path.ends_with(".lua"));
-        server_options.or(library).map(|file| file.path.as_str())
-    }
-
-    pub fn runtime(&self) -> Runtime {
-        Runtime::of(self.files.iter().map(|file| &file.path))
-    }
-}
-
-/// A rock that a release was packed from.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RockOrigin {
-    /// `NAME` or `USER/NAME`.
-    pub rock: String,
-    pub version: String,
-    pub server: String,
-}
-
 /// Remembers a request, so that a retry gets the result of the first try.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestRecord {
@@ -445,7 +218,8 @@ impl ClusterState {
             .filter(move |(_, record)| &record.group == group)
     }
 
-    /// Whether the node is registered and [stays](Node::is_staying).
+    /// Whether the node is registered and *stays*: it is neither being decommissioned, nor a
+    /// container that has stopped reporting. Operations include only such nodes.
     pub fn is_staying(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Node::is_staying)
     }
@@ -541,7 +315,7 @@ impl ClusterState {
         self.operations.get(plugin.operation.as_ref()?)
     }
 
-    /// Like [`Self::running_operation`], but without a dry run.
+    /// Like [`Self::running_operation`], but `None` if that operation is a dry run.
     pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)

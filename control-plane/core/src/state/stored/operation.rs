@@ -1,9 +1,8 @@
 //! An operation: a requested change, its ordered steps, and its progress.
 //!
-//! Each [`Step`] has an entry ([`NodeStep`]) for each of its nodes. A node is *dispatched* once its
-//! entry has a grant, and *open* until it has a [`Verdict`]. When no node is open, the step's
-//! *barrier* can pass, and the *cursor* moves on. An *entity* is one of the plugin's configurations
-//! in Kong.
+//! A node is *dispatched* in a step once it has a *grant*, the log position that allows it to act.
+//! It is *excused* if the operation goes on without it. An *entity* is one of the plugin's
+//! configurations in Kong.
 //!
 //! | Operation | Steps | Undone by |
 //! |---|---|---|
@@ -17,9 +16,9 @@ mod details;
 mod intervention;
 mod policy;
 mod rehearsal;
+mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -40,6 +39,7 @@ pub use intervention::{
 pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
 pub use rehearsal::{Rehearsal, Rehearser};
+pub use step::{NodeStep, Step, Verdict};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -128,117 +128,6 @@ pub struct Applier {
     pub replaced: BTreeMap<NodeId, Grant>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    pub kind: StepKind,
-    /// Number of the wave from 1, for kinds of steps that come in waves; otherwise 0.
-    pub wave: u32,
-    pub phase: StepPhase,
-    pub started_at: Option<Timestamp>,
-    pub finished_at: Option<Timestamp>,
-    /// Nodes that got their grants together, and their verdicts too, share one `NodeStep`.
-    pub nodes: BTreeMap<NodeId, Arc<NodeStep>>,
-    pub summary: String,
-    /// The part of `summary` that says what was checked on traffic. From feature level 5.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checked: Option<String>,
-    /// Number of nodes whose entries were dropped long after the operation ended, because nothing
-    /// went wrong there.
-    #[serde(default)]
-    pub forgotten: usize,
-}
-
-impl Step {
-    pub fn new(kind: StepKind, wave: u32, nodes: impl IntoIterator<Item = NodeId>) -> Self {
-        let fresh = Arc::<NodeStep>::default();
-        Self {
-            kind,
-            wave,
-            phase: StepPhase::Pending,
-            started_at: None,
-            finished_at: None,
-            nodes: nodes
-                .into_iter()
-                .map(|node| (node, fresh.clone()))
-                .collect(),
-            summary: String::new(),
-            checked: None,
-            forgotten: 0,
-        }
-    }
-
-    pub fn is_over(&self) -> bool {
-        matches!(
-            self.phase,
-            StepPhase::Done | StepPhase::Failed | StepPhase::Skipped
-        )
-    }
-
-    /// Excuses a node that is not verified, so that the barrier no longer waits for it.
-    pub fn excuse(&mut self, node: &NodeId, at: Timestamp) {
-        if let Some(entry) = self
-            .nodes
-            .get_mut(node)
-            .filter(|entry| entry.verdict != Some(Verdict::Verified))
-        {
-            let entry = Arc::make_mut(entry);
-            entry.verdict = Some(Verdict::Excused);
-            entry.finished_at = Some(at);
-        }
-    }
-
-    /// The nodes and their entries, in order of their ids.
-    pub fn entries(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
-        self.nodes.iter().map(|(node, entry)| (node, &**entry))
-    }
-
-    /// Nodes without a verdict.
-    pub fn open_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
-        self.entries().filter(|(_, entry)| entry.verdict.is_none())
-    }
-
-    pub(crate) fn has_open_nodes(&self) -> bool {
-        self.open_nodes().next().is_some()
-    }
-
-    pub(crate) fn has_verified_nodes(&self) -> bool {
-        self.verified_nodes().next().is_some()
-    }
-
-    /// The grant with which this step was dispatched to the node, if it was.
-    pub(crate) fn grant_of(&self, node: &NodeId) -> Option<Grant> {
-        self.nodes.get(node)?.grant
-    }
-
-    pub(crate) fn last_verdict_at(&self) -> Option<Timestamp> {
-        self.nodes
-            .values()
-            .filter_map(|entry| entry.finished_at)
-            .max()
-    }
-
-    /// Nodes that were dispatched and have no verdict.
-    pub fn acting_nodes(&self) -> impl Iterator<Item = &NodeId> {
-        self.open_nodes()
-            .filter(|(_, entry)| entry.grant.is_some())
-            .map(|(node, _)| node)
-    }
-
-    pub fn verified_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
-        self.entries()
-            .filter(|(_, entry)| entry.verdict == Some(Verdict::Verified))
-    }
-
-    pub fn failed_nodes(&self) -> impl Iterator<Item = (&NodeId, &Failure)> {
-        self.nodes
-            .iter()
-            .filter_map(|(node, entry)| match &entry.verdict {
-                Some(Verdict::Failed(failure)) => Some((node, failure)),
-                _ => None,
-            })
-    }
-}
-
 /// After this many milliseconds, a node that failed in a step that must succeed tries again.
 pub const RETRY_MS: u64 = 15_000;
 
@@ -253,29 +142,8 @@ pub enum EntityWork {
     Attach,
 }
 
-/// The progress of one node in one step.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeStep {
-    /// Set once the node may act; its spec shows the step from then on.
-    pub grant: Option<Grant>,
-    pub started_at: Option<Timestamp>,
-    /// When the current grant was given; later than `started_at` after a repeated dispatch.
-    pub dispatched_at: Option<Timestamp>,
-    pub finished_at: Option<Timestamp>,
-    pub verdict: Option<Verdict>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    Verified,
-    Failed(Failure),
-    /// The barrier passes without this node: a person decided so, or the change waits for its
-    /// Kong's next start.
-    Excused,
-}
-
 impl Operation {
-    /// Whether the preflight on this node starts a scratch Kong.
+    /// Whether the preflight on this node tests the release in a second, temporary Kong.
     pub fn needs_scratch_kong_on(&self, node: &NodeId) -> bool {
         match self.policy.preflight {
             Preflight::Boot => true,
@@ -314,15 +182,15 @@ impl Operation {
 
     /// The phase in which the operation ends once its steps are over.
     pub fn final_phase(&self) -> Phase {
-        let has_compensating_steps = self
-            .steps
-            .iter()
-            .any(|step| matches!(step.kind, StepKind::Restore | StepKind::Attach));
         if self.phase != Phase::RollingBack {
-            Phase::Succeeded
-        } else if !self.interventions.aborted {
-            Phase::Failed
-        } else if self.kind == OperationKind::Remove && has_compensating_steps {
+            return Phase::Succeeded;
+        }
+        if !self.interventions.aborted {
+            return Phase::Failed;
+        }
+        // An aborted removal is *compensated* if it had to bring back the plugin or its entities.
+        let brings_back = |step: &Step| matches!(step.kind, StepKind::Restore | StepKind::Attach);
+        if self.kind == OperationKind::Remove && self.steps.iter().any(brings_back) {
             Phase::Compensated
         } else {
             Phase::Aborted
@@ -342,6 +210,9 @@ impl Operation {
     /// Whether `steps` are all rollback steps, and cover every node that this install has
     /// dispatched. The leader may have planned them before more nodes were dispatched.
     pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
+        if self.kind == OperationKind::Remove || steps.is_empty() {
+            return false;
+        }
         let nodes_in = |kind: StepKind| -> BTreeSet<_> {
             steps
                 .iter()
@@ -355,9 +226,7 @@ impl Operation {
         let enabled = self.dispatched_nodes(&[StepKind::Enable]);
         let staged =
             self.dispatched_nodes(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
-        self.kind != OperationKind::Remove
-            && !steps.is_empty()
-            && has_only_rollback_steps
+        has_only_rollback_steps
             && nodes_in(StepKind::Restore).is_superset(&enabled)
             && nodes_in(StepKind::Unstage).is_superset(&staged)
     }
@@ -392,27 +261,34 @@ impl Operation {
     /// it has stopped deleting, before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
+        if step.kind == StepKind::Attach {
+            return Some(EntityWork::Attach);
+        }
+
         let will_attach = self.steps[self.cursor..]
             .iter()
             .any(|step| step.kind == StepKind::Attach);
-        let is_removing = self.kind == OperationKind::Remove && !self.is_past_point_of_no_return();
+        if will_attach && self.phase == Phase::RollingBack {
+            return Some(EntityWork::Watch);
+        }
+
+        if self.kind != OperationKind::Remove || self.is_past_point_of_no_return() {
+            return None;
+        }
         match step.kind {
-            StepKind::Attach => Some(EntityWork::Attach),
-            _ if will_attach && self.phase == Phase::RollingBack => Some(EntityWork::Watch),
-            StepKind::Detach | StepKind::Disable | StepKind::Purge if is_removing => {
-                Some(EntityWork::Detach)
-            }
+            StepKind::Detach | StepKind::Disable | StepKind::Purge => Some(EntityWork::Detach),
             _ => None,
         }
     }
 
+    /// Whether the node is ephemeral, such as a container, and has gone after it finished a step.
     pub fn has_departed(&self, node: &NodeId) -> bool {
         self.churn
             .as_ref()
             .is_some_and(|churn| churn.departed.contains(node))
     }
 
-    /// The nodes that vanished in the current wave.
+    /// The ephemeral nodes that died after the current step told them to load the release.
     pub fn vanished(&self) -> Vec<&NodeId> {
         let all = self.churn.iter().flat_map(|churn| &churn.vanished);
         all.filter(|(step, _)| *step == self.cursor)
@@ -438,6 +314,6 @@ impl Operation {
     }
 }
 
-/// Stands in [`Step::summary`] before the sentence about what was checked on traffic. Below feature
-/// level 5, members find the sentence by it, so it must not change.
+/// Separates the parts of a [`Step::summary`] such as "1/1 node runs it; traffic: 250 requests".
+/// Older members of the control plane split the summary at this text, so it must not change.
 pub const TRAFFIC_SEPARATOR: &str = "; traffic: ";

@@ -50,8 +50,10 @@ impl Window {
     }
 
     fn is_open(&self, minute: i64) -> bool {
-        self.opening_minutes()
-            .any(|open| (minute - open).rem_euclid(WEEK_MINUTES) < i64::from(self.minutes))
+        self.opening_minutes().any(|opening| {
+            let minutes_since_opening = (minute - opening).rem_euclid(WEEK_MINUTES);
+            minutes_since_opening < i64::from(self.minutes)
+        })
     }
 
     /// Minutes until the window opens next.
@@ -112,7 +114,7 @@ fn parse_window(text: &str) -> Option<Window> {
     let mut words = text.split_whitespace();
     let days = words.next()?;
     let span = words.next()?;
-    let offset_minutes = words.next().map_or(Some(0), parse_offset)?;
+    let offset_minutes = parse_offset(words.next().unwrap_or("UTC"))?;
     let (from, to) = span.split_once('-')?;
     let from = parse_time_of_day(from)?;
     let to = parse_time_of_day(to)?;
@@ -159,6 +161,7 @@ fn parse_offset(text: &str) -> Option<i64> {
     (minutes <= MAX_OFFSET_MINUTES).then_some(sign * minutes)
 }
 
+/// Parses `daily`, `Mon-Fri` or `Sat,Sun` into one bit for each day.
 fn parse_days(text: &str) -> Option<u8> {
     if text.eq_ignore_ascii_case("daily") {
         return Some(EVERY_DAY);

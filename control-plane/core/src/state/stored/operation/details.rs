@@ -22,8 +22,8 @@ struct CachedEdit<T> {
 }
 
 impl Step {
-    /// Changes the entries of `nodes`. Nodes that shared an entry and get the same change share the
-    /// result. Nodes that the step does not name are ignored.
+    /// Calls `edit` with each node's entry and its value in `nodes`, such as its verdict. Ignores
+    /// unknown nodes. Consecutive nodes with a shared entry and an equal value share the result.
     pub fn edit<T: Clone + PartialEq>(
         &mut self,
         nodes: impl IntoIterator<Item = (NodeId, T)>,
@@ -95,8 +95,9 @@ impl Operation {
 
         for step in &mut self.steps {
             // Ephemeral nodes that have gone are dropped first, so that they are not counted.
-            step.nodes
-                .retain(|node, _| nodes_to_keep.contains(node) || !departed.contains(node));
+            for node in departed.difference(&nodes_to_keep) {
+                step.nodes.remove(node);
+            }
             let before = step.nodes.len();
             step.nodes.retain(|node, _| nodes_to_keep.contains(node));
             step.forgotten += before - step.nodes.len();

@@ -45,7 +45,7 @@ pub struct Policy {
     pub stop_after: Option<StepKind>,
     #[serde(default)]
     pub traffic: TrafficCheck,
-    /// Redacted when the operation ends.
+    /// The user's test requests. They may carry credentials, which are redacted at the end.
     #[serde(default)]
     pub probes: Vec<Probe>,
     /// Nodes on which the former release does harm reload at once, beyond `max_parallel`.
@@ -63,13 +63,14 @@ pub struct Policy {
     /// its success changes nothing in the group. From feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal_only: bool,
-    /// The release may drop any value that it has no field for. From feature level 5.
+    /// Configurations may lose the values that the release's schema has no field for. From feature
+    /// level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops_values: bool,
 }
 
 impl Policy {
-    /// Whether agents watch the new release.
+    /// Whether agents check the change on traffic, or with probes.
     pub fn is_watched(&self) -> bool {
         self.traffic != TrafficCheck::Off || !self.probes.is_empty()
     }
@@ -147,7 +148,8 @@ impl Operation {
         if failures == 0 {
             return None;
         }
-        // A rehearsal judges the release and not the node, so the others cannot go on either.
+        // A rehearsal compares the former and the new release on one node. Its failure is one of
+        // the release, so the other nodes cannot go on either.
         if step
             .failed_nodes()
             .any(|(_, failure)| failure.code == Code::REHEARSAL_FAILED)
@@ -163,7 +165,8 @@ impl Operation {
         }
         match self.policy.on_failure {
             // If no node is left, continuing would report a success on no node.
-            OnFailure::Continue => self.has_no_node_left().then_some(OnFailure::Rollback),
+            OnFailure::Continue if self.has_no_node_left() => Some(OnFailure::Rollback),
+            OnFailure::Continue => None,
             other => Some(other),
         }
     }
@@ -202,7 +205,7 @@ impl Operation {
     /// refused.
     pub fn is_partial(&self) -> bool {
         self.phase == Phase::Succeeded
-            && !(self.missed_nodes().is_empty() && self.refused.is_empty())
+            && (!self.missed_nodes().is_empty() || !self.refused.is_empty())
     }
 
     /// Until when the wave of step `index` has to stay healthy before the next step. `None` if no
@@ -235,7 +238,7 @@ impl Operation {
     }
 
     /// Whether the removal has to stop after step `index`. A person is asked only once, even if a
-    /// re-created entity makes the removal start over.
+    /// new configuration of the plugin makes the removal start over.
     fn has_to_stop_after(&self, index: usize) -> bool {
         if !self.is_stop_point(index) {
             return false;

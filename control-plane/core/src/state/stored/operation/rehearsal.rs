@@ -65,10 +65,11 @@ impl Rehearsal {
         match self {
             Self::Due => true,
             Self::Running(Rehearser { node, grant }) => {
-                preflight.nodes.get(node).is_none_or(|entry| {
-                    entry.grant != Some(*grant)
-                        || matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
-                })
+                let Some(entry) = preflight.nodes.get(node) else {
+                    return true;
+                };
+                let was_reset = entry.grant != Some(*grant);
+                was_reset || matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
             }
             Self::Finished { .. } => false,
         }

@@ -10,33 +10,28 @@
 //!
 //! May use: `kctl-shared`, `kctl-core`.
 
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kctl_core::rollout::clones;
 use kctl_core::rollout::failed_starts::FailedStart;
 use kctl_core::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
-use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::state::ClusterState;
-use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
+use kctl_shared::spec::KongLibraries;
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Requests queued for one agent.
 const REQUEST_QUEUE_CAPACITY: usize = 4;
-/// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
-const MAX_SHIPPED_BYTES: usize = 512 << 10;
-/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). They count as
-/// deleted after this many complete scans in a row have found none.
-const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Inventory {
@@ -61,6 +56,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Interners {
     plugins: ReportInterner,
+    /// The Lua libraries that come with a Kong.
     shipped: ReportInterner<KongLibraries>,
     versions: BTreeSet<Arc<str>>,
 }
@@ -83,6 +79,11 @@ impl Inner {
             .get(&handle.node)
             .filter(|session| session.id == handle.id)
     }
+
+    /// The node's report, which is empty at first.
+    fn report_mut(&mut self, node: &NodeId) -> &mut AgentReport {
+        self.fleet.reports.entry(node.clone()).or_default()
+    }
 }
 
 #[derive(Debug)]
@@ -98,7 +99,7 @@ struct SessionEntry {
     requests: mpsc::Sender<Box<AgentRequest>>,
 }
 
-/// A request to an agent, besides its spec.
+/// A one-time request to an agent. The node's desired state does not travel this way.
 #[derive(Debug)]
 pub enum AgentRequest {
     /// Upload the files that the node has under this name.
@@ -269,7 +270,7 @@ impl Inventory {
             version: inner.interners.intern_version(&build.version),
             ..build
         };
-        let report = inner.fleet.reports.entry(node.clone()).or_default();
+        let report = inner.report_mut(&node);
         report.last_seen = now;
         report.build = build;
         report.closed_at = None;
@@ -288,39 +289,6 @@ impl Inventory {
                 .insert(node.clone(), authority),
             None => self.lock().authorities_by_node.remove(node),
         };
-    }
-
-    /// Records what the node's agent says about its certificate.
-    pub fn report_certificate(
-        &self,
-        handle: &SessionHandle,
-        certificate: Option<CertificateReport>,
-    ) {
-        let mut inner = self.lock();
-        if inner.current_session(handle).is_some() {
-            inner
-                .fleet
-                .reports
-                .entry(handle.node.clone())
-                .or_default()
-                .certificate = certificate;
-        }
-    }
-
-    /// Records the Lua libraries that come with the node's Kong. An implausibly long list is stored
-    /// as unknown.
-    pub fn report_shipped(&self, handle: &SessionHandle, shipped: KongLibraries) {
-        let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
-        let mut inner = self.lock();
-        if inner.current_session(handle).is_some() {
-            let shipped = is_plausible.then(|| inner.interners.shipped.share(shipped.into()));
-            inner
-                .fleet
-                .reports
-                .entry(handle.node.clone())
-                .or_default()
-                .shipped = shipped;
-        }
     }
 
     pub fn authorities_by_node(&self) -> BTreeMap<NodeId, Digest> {
@@ -367,7 +335,7 @@ impl Inventory {
         self.lock().sessions.contains_key(node)
     }
 
-    /// The newest generation that the node reported; 0 if it never reported.
+    /// The version of the desired state that the node last reported; 0 if it never reported.
     pub fn observed_generation(&self, node: &NodeId) -> u64 {
         self.lock()
             .fleet
@@ -385,8 +353,8 @@ impl Inventory {
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
-        // A node counts as cloned only for a limited time. Extend that time, because the stored
-        // report came from the other copy of the agent, and says nothing about the rejected copy.
+        // The mark of a cloned node expires. Renew it while one of its two agents is being
+        // rejected: the stored report is from the other agent, and describes only that machine.
         if inner.fleet.is_cloned(node, refused.since) {
             inner.fleet.clones.insert(node.clone(), refused.since);
         }
@@ -398,6 +366,7 @@ impl Inventory {
         }
     }
 
+    /// Records that a node's Kong could not start.
     pub fn report_failed_start(&self, node: NodeId, start: FailedStart, now: Timestamp) {
         self.lock().fleet.failed_starts.record(node, start, now);
         self.notify_watchers();
@@ -415,78 +384,12 @@ impl Inventory {
                 .and_modify(|report| report.closed_at = Some(now));
         }
     }
-
-    /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement
-    /// arrives.
-    pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
-        let mut inner = self.lock();
-        if inner.current_session(handle).is_none() {
-            return;
-        }
-        if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
-            // Operations name a node that has long been silent as a reason to wait. Wake the
-            // watchers only for such a node, so that its return shows at once.
-            let was_long_silent =
-                now.since(report.last_seen) >= kctl_core::rollout::fleet::SUSPECT_MS;
-            report.last_seen = now;
-            report.lease_until = now.plus_ms(LEASE_MS);
-            if was_long_silent {
-                drop(inner);
-                self.notify_watchers();
-            }
-        }
-    }
-
-    /// Stores an agent's status as its node's latest report.
-    pub fn ingest(&self, handle: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
-        status.plugins = inner.interners.plugins.share(status.plugins);
-        // A replaced stream may deliver reports that are older than those of its successor.
-        let Some(boot) = inner.current_session(handle).map(|session| session.boot) else {
-            return;
-        };
-        if status.kong.state == KongState::Running {
-            inner.fleet.failed_starts.clear(&handle.node);
-        }
-        let report = inner.fleet.reports.entry(handle.node.clone()).or_default();
-        report.boot = boot;
-        report.last_seen = now;
-        report.empty_since = scans_empty_since(report, &status, now);
-
-        let changed = report.status != status;
-        report.set_status(status, now);
-        drop(guard);
-        if changed {
-            self.notify_watchers();
-        }
-    }
-}
-
-/// Since when the scans of the node's current task have found no entity; `None` until
-/// [`REQUIRED_EMPTY_SCANS`] in a row were empty.
-fn scans_empty_since(
-    previous: &AgentReport,
-    status: &NodeStatus,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let task = status.task.as_ref()?;
-    if !task.entities.is_empty() || task.empty_in_a_row < REQUIRED_EMPTY_SCANS {
-        return None;
-    }
-    let is_same_task = previous
-        .status
-        .task
-        .as_ref()
-        .is_some_and(|previous_task| previous_task.is_for_same_task(task));
-    match previous.empty_since {
-        Some(since) if is_same_task => Some(since),
-        _ => Some(now),
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use kctl_shared::spec::NodeStatus;
+
     use super::*;
 
     #[test]

@@ -1,0 +1,112 @@
+//! Stores what agents report on their streams: heartbeats, statuses, certificates and libraries.
+//!
+//! Each stream holds a [`SessionHandle`]. Once a newer stream of the same node has replaced it, its
+//! reports are ignored. The *watchers*, such as the planner of rollouts, wake at a change.
+
+use kctl_core::rollout::fleet::AgentReport;
+use kctl_core::rollout::lease::LEASE_MS;
+use kctl_shared::certificate::CertificateReport;
+use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
+use kctl_shared::time::Timestamp;
+
+use crate::{Inventory, SessionHandle};
+
+/// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
+const MAX_SHIPPED_BYTES: usize = 512 << 10;
+/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). They count as
+/// deleted after this many complete scans in a row have found none.
+const REQUIRED_EMPTY_SCANS: u64 = 2;
+
+impl Inventory {
+    /// Stores an agent's status as its node's latest report.
+    pub fn ingest(&self, handle: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
+        let mut guard = self.lock();
+        let inner = &mut *guard;
+        status.plugins = inner.interners.plugins.share(status.plugins);
+        // A replaced stream may deliver reports that are older than those of its successor.
+        let Some(boot) = inner.current_session(handle).map(|session| session.boot) else {
+            return;
+        };
+        if status.kong.state == KongState::Running {
+            inner.fleet.failed_starts.clear(&handle.node);
+        }
+        let report = inner.report_mut(&handle.node);
+        report.boot = boot;
+        report.last_seen = now;
+        report.empty_since = scans_empty_since(report, &status, now);
+
+        let changed = report.status != status;
+        report.set_status(status, now);
+        drop(guard);
+        if changed {
+            self.notify_watchers();
+        }
+    }
+
+    /// Handles a heartbeat: the node is alive, and gets a new *lease*, the time in which it may
+    /// write to Kong for its group.
+    pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
+        let mut inner = self.lock();
+        if inner.current_session(handle).is_none() {
+            return;
+        }
+        let Some(report) = inner.fleet.reports.get_mut(&handle.node) else {
+            return;
+        };
+        let was_long_silent = now.since(report.last_seen) >= kctl_core::rollout::fleet::SUSPECT_MS;
+        report.last_seen = now;
+        report.lease_until = now.plus_ms(LEASE_MS);
+        drop(inner);
+
+        // Most heartbeats change nothing for the watchers. But an operation may be waiting for a
+        // silent node, and should see its return at once.
+        if was_long_silent {
+            self.notify_watchers();
+        }
+    }
+
+    /// Records what the node's agent says about its certificate.
+    pub fn report_certificate(
+        &self,
+        handle: &SessionHandle,
+        certificate: Option<CertificateReport>,
+    ) {
+        let mut inner = self.lock();
+        if inner.current_session(handle).is_some() {
+            inner.report_mut(&handle.node).certificate = certificate;
+        }
+    }
+
+    /// Records the Lua libraries that come with the node's Kong. An implausibly long list is stored
+    /// as unknown.
+    pub fn report_shipped(&self, handle: &SessionHandle, shipped: KongLibraries) {
+        let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
+        let mut inner = self.lock();
+        if inner.current_session(handle).is_some() {
+            let shipped = is_plausible.then(|| inner.interners.shipped.share(shipped.into()));
+            inner.report_mut(&handle.node).shipped = shipped;
+        }
+    }
+}
+
+/// Since when the scans of the node's current task have found no entity; `None` until
+/// [`REQUIRED_EMPTY_SCANS`] in a row were empty.
+fn scans_empty_since(
+    previous: &AgentReport,
+    status: &NodeStatus,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let task = status.task.as_ref()?;
+    if !task.entities.is_empty() || task.empty_in_a_row < REQUIRED_EMPTY_SCANS {
+        return None;
+    }
+    let is_same_task = previous
+        .status
+        .task
+        .as_ref()
+        .is_some_and(|previous_task| previous_task.is_for_same_task(task));
+    match previous.empty_since {
+        Some(since) if is_same_task => Some(since),
+        _ => Some(now),
+    }
+}

@@ -54,6 +54,9 @@ pub(super) async fn send(
 }
 
 /// The follower's side: passes the requests to Raft, and returns its answers.
+///
+/// Raft's input stream cannot carry an error. So if this member rejects a request, it ends that
+/// stream and keeps the error in `rejection`. The leader gets it after the earlier answers.
 pub(super) fn receive(rpc: RaftRpc, envelopes: Streaming<pb::Envelope>) -> ResponseStream {
     let raft = rpc.raft.clone();
     let rejection = Arc::new(OnceLock::new());
@@ -78,9 +81,9 @@ pub(super) fn receive(rpc: RaftRpc, envelopes: Streaming<pb::Envelope>) -> Respo
         let answer: wire::AppendResponse = result.map_err(Into::into);
         encode_response(MessageKind::Append, &answer).map(Response::into_inner)
     });
-    // Raft's input cannot carry an error, so a rejection follows the answers to earlier requests.
-    let final_error = stream::once(async move { rejection.get().cloned().map(Err) });
-    answers.chain(final_error.filter_map(ready)).boxed()
+    // This is read only after the last answer, and yields nothing if no request was rejected.
+    let final_rejection = stream::once(async move { rejection.get().cloned() }).filter_map(ready);
+    answers.chain(final_rejection.map(Err)).boxed()
 }
 
 /// The requests on one stream from the leader.
@@ -94,12 +97,8 @@ struct IncomingRequests {
 impl IncomingRequests {
     /// Returns `None` if the stream has ended or broken.
     async fn next(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
-        let Some(received) = self
-            .rpc
-            .shutdown
-            .run_until_cancelled(self.envelopes.message())
-            .await
-        else {
+        let message = self.envelopes.message();
+        let Some(received) = self.rpc.shutdown.run_until_cancelled(message).await else {
             // An error keeps the leader from opening the next stream at once.
             return Err(Status::unavailable("this member is shutting down"));
         };
@@ -112,8 +111,8 @@ impl IncomingRequests {
 }
 
 impl Drop for IncomingRequests {
-    /// Lets [`crate::failover`] check the leader. When a connection breaks, Raft may drop the
-    /// requests without reading to their end, so `next` cannot do this.
+    /// Wakes [`crate::failover`], which checks whether the leader has died. `next` cannot do this:
+    /// when a connection breaks, Raft may drop the requests without reading to their end.
     fn drop(&mut self) {
         // If this member ended the stream itself, that is no sign of a failed leader.
         if self.rejection.get().is_none() {

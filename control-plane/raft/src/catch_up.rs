@@ -16,19 +16,20 @@ use crate::Consensus;
 use crate::machine::StateMachine;
 use crate::network::Network;
 use crate::read::{ReadBarrier, ReadIndex};
-use crate::types::TypeConfig;
+use crate::types::{MemberAddress, TypeConfig};
 
 /// Pause after each question to the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) struct CatchUp {
+    /// Lets all waiting callers share one question to the leader, a *round*.
     rounds: ReadBarrier,
     questions: Counter,
 }
 
 impl CatchUp {
-    /// `local_barrier`: the barrier that answers while this member leads.
+    /// `local_barrier` gets the read index from this member's own Raft, for when it leads.
     pub(super) fn start(
         raft: Raft<TypeConfig, StateMachine>,
         network: Network,
@@ -49,21 +50,23 @@ async fn ask_leader(
     network: Network,
     local_barrier: ReadBarrier,
 ) -> ReadIndex {
-    // The block releases the metrics before the `await`.
-    let remote_leader = {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let members = metrics.membership_config.membership();
-        let leader = metrics
-            .current_leader
-            .filter(|leader| *leader != metrics.id);
-        leader.and_then(|leader| Some((leader, members.get_node(&leader)?.clone())))
-    };
-    match remote_leader {
+    match find_remote_leader(&raft) {
         Some((leader, address)) => network.peer(leader, &address).read_index().await,
         // This member leads. If no member does, this fails, and the round is repeated.
         None => local_barrier.wait_for_read_index().await,
     }
+}
+
+/// The id and address of the leader, if another member leads.
+fn find_remote_leader(raft: &Raft<TypeConfig, StateMachine>) -> Option<(u64, MemberAddress)> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let leader = metrics.current_leader?;
+    if leader == metrics.id {
+        return None;
+    }
+    let address = metrics.membership_config.membership().get_node(&leader)?;
+    Some((leader, address.clone()))
 }
 
 fn shutting_down() -> Fault {

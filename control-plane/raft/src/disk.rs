@@ -64,6 +64,7 @@ pub struct SledDisk {
     synced_blobs: Mutex<BTreeSet<OsString>>,
     /// Held during a write, so that it does not flush another batch whose blobs are not synced yet.
     writing: Mutex<()>,
+    /// Keeps other processes out of the store.
     _lock: File,
 }
 
@@ -78,7 +79,8 @@ pub(super) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Fault {
     )
 }
 
-/// Why a record cannot be decoded: a later build wrote it, or it is damaged.
+/// The fault for a record that cannot be decoded. If a later build wrote the record, `error`
+/// already contains a fault that says so. Any other error means damage.
 pub(super) fn unreadable(path: &Path, error: &io::Error) -> Fault {
     find_fault(error).unwrap_or_else(|| corrupt(path, error))
 }
@@ -92,14 +94,15 @@ fn open_sled(path: &Path) -> Result<sled::Db, Fault> {
     let poller = BlockingPoller::every(RELEASE_POLL_INTERVAL).for_at_most(RELEASE_TIMEOUT);
     loop {
         // sled panics on a truncated file.
-        match catch_unwind(AssertUnwindSafe(|| config.open())) {
-            Ok(Ok(db)) => return Ok(db),
-            // sled's threads release a store that this process closed with a delay.
-            Ok(Err(error)) if is_locked(&error) => {
+        let attempt = catch_unwind(AssertUnwindSafe(|| config.open()))
+            .map_err(|_panic| corrupt(path, "sled cannot read its file"))?;
+        match attempt {
+            Ok(db) => return Ok(db),
+            // If this process has just closed the store, sled's threads still hold it for a moment.
+            Err(error) if is_locked(&error) => {
                 poller.pause().map_err(|TimedOut| corrupt(path, error))?;
             }
-            Ok(Err(error)) => return Err(corrupt(path, error)),
-            Err(_panic) => return Err(corrupt(path, "sled cannot read its file")),
+            Err(error) => return Err(corrupt(path, error)),
         }
     }
 }

@@ -82,9 +82,11 @@ impl Introduction {
     /// # Errors
     /// `MEMBER_ID_REUSED`, and those of [`Self::take_part`].
     async fn establish_cluster(&self, founders: &Members) -> Result<(), Fault> {
-        // The first exchange does not name this store yet, so that no member records a store that
-        // another one rejects. The second one has a majority record it.
+        // First only ask whether a founder knows an earlier store of this member. The roster does
+        // not name the new store yet, so no founder records a store that another one rejects.
         self.ask_majority(founders, WAIT_FOR_ALL).await?;
+
+        // Then have a majority record the new store.
         self.network.roster.add_own_store()?;
         let no_wait_for_all = Duration::ZERO;
         self.ask_majority(founders, no_wait_for_all).await?;
@@ -98,8 +100,9 @@ impl Introduction {
         let mut has_warned = false;
         loop {
             let silent = self.ask_other_founders(founders).await?;
-            let is_majority = silent.len() * 2 < founders.len();
-            if silent.is_empty() || (is_majority && started_at.elapsed() >= wait_for_all) {
+            let has_majority_answered = silent.len() * 2 < founders.len();
+            let is_majority_enough = started_at.elapsed() >= wait_for_all;
+            if silent.is_empty() || (has_majority_answered && is_majority_enough) {
                 return Ok(());
             }
             if !has_warned && started_at.elapsed() >= WAIT_FOR_ALL {
@@ -144,28 +147,34 @@ impl Introduction {
 
     /// Sends the roster to each member until that one has all of it. Never returns.
     async fn spread_roster(&self) {
-        // The roster only grows, so its length tells whether a member has the newest one.
         let mut sent_lengths = BTreeMap::new();
         // Of these updates, only the list of members matters here.
         let mut updates = self.network.machine.watch_agent_updates();
         loop {
             let members = updates.borrow_and_update().members.clone();
-            let length = self.network.roster.known().len();
-            let mut outdated = self.other_members();
-            outdated.retain(|id, _| sent_lengths.get(id) != Some(&length));
-
-            // A member that fails to answer stays out of date, so the next round tries it again.
-            let answers = outdated.iter().map(|(id, address)| async move {
-                self.exchange(*id, address)
-                    .await
-                    .ok()
-                    .map(|_| (*id, length))
-            });
-            let confirmed = join_all(answers).await;
-            sent_lengths.extend(confirmed.into_iter().flatten());
+            self.send_roster_where_outdated(&mut sent_lengths).await;
 
             // Wake early for a new member, so that its store is known before it votes.
-            drop(timeout(SPREAD_EVERY, updates.wait_for(|now| now.members != members)).await);
+            let members_changed = updates.wait_for(|update| update.members != members);
+            drop(timeout(SPREAD_EVERY, members_changed).await);
+        }
+    }
+
+    /// `sent_lengths` has the length of the last roster that each member received. The roster only
+    /// grows, so a member is up to date if that is the present length.
+    async fn send_roster_where_outdated(&self, sent_lengths: &mut BTreeMap<u64, usize>) {
+        let length = self.network.roster.known().len();
+        let mut outdated = self.other_members();
+        outdated.retain(|id, _| sent_lengths.get(id) != Some(&length));
+
+        let answers = outdated
+            .iter()
+            .map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
+        for (id, answer) in join_all(answers).await {
+            // A member that fails to answer stays out of date, so the next call tries it again.
+            if answer.is_ok() {
+                sent_lengths.insert(id, length);
+            }
         }
     }
 

@@ -9,9 +9,9 @@
 //! reaches sled.
 //!
 //! The halves are reused. The records of one use are a *pass*; passes are numbered consecutively.
-//! Writing a pass to sled is a *checkpoint*. sled stores the number of the oldest pass that it
-//! lacks, and updates it in the same write that stores the pass before. At a start, only that pass
-//! and the next one are read; all other records are leftovers. [`format`] has the bytes.
+//! Writing a pass to sled is a *checkpoint*. sled also stores the number of the oldest pass that it
+//! lacks: the checkpoint of pass 7 sets it to 8, in the same write. A start then replays passes 8
+//! and 9, one from each half, and ignores all other records. [`format`] has the bytes.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -110,15 +110,10 @@ impl Journal {
         let to_fault = |e: io::Error| corrupt(path, e);
         let file_path = path.join("journal");
 
-        let stored_pass = sled.scan(PASS_KEY).map_err(to_fault)?.into_iter().next();
-        let (file, head) = if let Some((_, bytes)) = stored_pass {
-            let bytes = bytes
-                .try_into()
-                .map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
-            let pass = u64::from_be_bytes(bytes);
+        let (file, head) = if let Some(pass) = read_oldest_missing_pass(&sled, path)? {
             replay(&file_path, half_bytes, pass).map_err(to_fault)?
         } else {
-            // The store is new, or from a version without a journal.
+            // The store is new, or from a version without a journal. Any first number will do.
             let head = JournalHead {
                 pass: rand::random(),
                 ..JournalHead::default()
@@ -200,6 +195,18 @@ impl Disk for Journal {
     }
 }
 
+/// The number of the oldest pass that sled lacks; `None` if the store has never had a journal.
+fn read_oldest_missing_pass(sled: &SledDisk, path: &Path) -> Result<Option<u64>, Fault> {
+    let records = sled.scan(PASS_KEY).map_err(|error| corrupt(path, error))?;
+    let Some((_key, value)) = records.into_iter().next() else {
+        return Ok(None);
+    };
+    let bytes = value
+        .try_into()
+        .map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
+    Ok(Some(u64::from_be_bytes(bytes)))
+}
+
 /// Opens an existing journal. The returned head has the changes of `pass` and of the next pass.
 fn replay(file_path: &Path, half_bytes: usize, pass: u64) -> io::Result<(File, JournalHead)> {
     let file = File::options().read(true).write(true).open(file_path)?;
@@ -212,7 +219,8 @@ fn replay(file_path: &Path, half_bytes: usize, pass: u64) -> io::Result<(File, J
     for changes in format::read_passes([first, second], pass)? {
         head.apply(changes);
     }
-    // Both passes count as used. The caller's checkpoint then starts `pass + 2`.
+    // The file may hold records of both passes, so neither number may be used again. The head is
+    // at the later one, and the caller's checkpoint starts the pass after it.
     head.pass = pass.wrapping_add(1);
     Ok((file, head))
 }
@@ -259,6 +267,10 @@ mod tests {
     /// Where the next record goes.
     fn next_offset(journal: &Journal) -> usize {
         journal.head.lock().unwrap().file_offset(journal.half_bytes)
+    }
+
+    fn current_half(journal: &Journal) -> usize {
+        next_offset(journal) / journal.half_bytes
     }
 
     fn flip_byte(dir: &Path, at: usize) {
@@ -355,20 +367,18 @@ mod tests {
         let dir = temp.path().join("a");
         let before = temp.path().join("before");
         drop(open_small(&dir));
-        copy(&dir, &before);
         let journal = open_small(&dir);
         // Opening starts a new pass, so sled's files are copied after it.
-        std::fs::remove_dir_all(&before).unwrap();
         copy(&dir, &before);
 
-        // Fill one half, and write a few records into the other.
-        let first_half = next_offset(&journal) / journal.half_bytes;
+        // Fill one half, and go on in the other up to a multiple of ten records.
+        let first_half = current_half(&journal);
         let mut last_offset_in_first_half = 0;
         let mut count = 0;
-        while next_offset(&journal) / journal.half_bytes == first_half || count % 10 != 0 {
+        while current_half(&journal) == first_half || count % 10 != 0 {
             let at = next_offset(&journal);
             journal.write(vec![put(count)]).unwrap();
-            if next_offset(&journal) / journal.half_bytes == first_half {
+            if current_half(&journal) == first_half {
                 last_offset_in_first_half = at;
             }
             count += 1;

@@ -34,7 +34,8 @@ struct Record<'a> {
     body: &'a [u8],
 }
 
-/// Encodes a record with an empty header, because its size decides which pass it belongs to.
+/// Encodes a record, and leaves its header for [`fill_header`]. The pass is not known yet: a record
+/// that is too large for the rest of the current half begins the next pass.
 pub(super) fn encode(changes: &[DiskWrite]) -> Vec<u8> {
     let body_bytes: usize = changes.iter().map(encoded_size).sum();
     let mut record = Vec::with_capacity(HEADER_BYTES + body_bytes);
@@ -91,10 +92,12 @@ fn checksum(pass: u64, number: u32, body: &[u8]) -> u32 {
 /// Returns the changes of each record of `pass` and of the next pass, which is in the other half.
 pub(super) fn read_passes(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
     let next_pass = pass.wrapping_add(1);
-    // Find the half that begins with a record of `pass`.
-    let (older_index, mut next_number) = match halves.map(|half| parse_record(half, pass)) {
-        [Some(first), None] => (0, first.number),
-        [None, Some(first)] => (1, first.number),
+    // The older half is the one that begins with a record of `pass`.
+    let [front, back] = halves;
+    let first_records = halves.map(|half| parse_record(half, pass));
+    let (older_half, newer_half, first_record) = match first_records {
+        [Some(record), None] => (front, back, record),
+        [None, Some(record)] => (back, front, record),
         [Some(_), Some(_)] => return Err(damage("has the same pass in both halves")),
         [None, None] => {
             // Without a first record, there must be no later one either.
@@ -106,9 +109,8 @@ pub(super) fn read_passes(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<D
             return Ok(Vec::new());
         }
     };
-    let older_half = halves[older_index];
-    let newer_half = halves[1 - older_index];
 
+    let mut next_number = first_record.number;
     let mut records = read_pass(older_half, pass, &mut next_number)?;
     if parse_record(newer_half, next_pass).is_some_and(|first| first.number != next_number) {
         return Err(damage("is damaged between its halves"));

@@ -14,6 +14,7 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
+use kctl_shared::spec::{Failure, NodeStatus};
 use kctl_shared::time::Timestamp;
 
 use crate::ViewSources;
@@ -75,7 +76,7 @@ pub(super) fn add_hold_and_leaving(
             message: describe_leaving(id, leaving, fleet),
             facts: None,
         });
-        // The API uses the message of a hold for a decommissioning too.
+        // The API uses the type `HoldView` for a decommissioning too.
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
             since: Some(leaving.since.to_proto()),
@@ -117,15 +118,9 @@ fn describe_leaving(id: &NodeId, leaving: &Decommissioning, fleet: &Fleet) -> St
             format!("{command} --keep-plugins, or --cancel"),
         )
     };
-    let obstacle = fleet.status(id).and_then(|status| {
-        if leaving.keeps_plugins {
-            return limits::find_need_for_agent(status);
-        }
-        status
-            .plugins
-            .values()
-            .find_map(|plugin| plugin.failure.clone().or_else(|| plugin.waiting.clone()))
-    });
+    let obstacle = fleet
+        .status(id)
+        .and_then(|status| find_obstacle_to_leaving(leaving, status));
 
     let mut message = format!("being decommissioned; kctl forgets the node once {goal}");
     if let Some(obstacle) = obstacle {
@@ -135,6 +130,18 @@ fn describe_leaving(id: &NodeId, leaving: &Decommissioning, fleet: &Fleet) -> St
         );
     }
     message
+}
+
+fn find_obstacle_to_leaving(leaving: &Decommissioning, status: &NodeStatus) -> Option<Failure> {
+    if leaving.keeps_plugins {
+        // The agent must first finish its work, such as a rollback or a repair of kong.conf.
+        return limits::find_need_for_agent(status);
+    }
+    // The agent must remove every plugin, so any plugin that fails or waits is in the way.
+    status
+        .plugins
+        .values()
+        .find_map(|plugin| plugin.failure.clone().or_else(|| plugin.waiting.clone()))
 }
 
 /// Conditions for plugins that are left over on the node, and for configurations that refer to a
@@ -179,10 +186,10 @@ pub(super) fn leftover_conditions(
     conditions
 }
 
-/// The condition of a node whose scan has found configurations of a leftover plugin.
+/// The condition of a node whose agent has found configurations of a leftover plugin in Kong.
 fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::Condition> {
-    let task = fleet.status(id)?.task.as_ref()?;
-    let (plugin, count) = leftovers::count_references(group, task)?;
+    let scan_report = fleet.status(id)?.task.as_ref()?;
+    let (plugin, count) = leftovers::count_references(group, scan_report)?;
     let nodes: Vec<_> = group.leftovers[plugin].keys().map(NodeId::as_str).collect();
     let nodes = join_names(&nodes);
     let message = format!(

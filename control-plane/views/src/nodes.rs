@@ -52,11 +52,8 @@ impl ViewSources<'_> {
         };
 
         // For a rejected agent, show only why it is rejected.
-        if let Some(refused) = self
-            .fleet
-            .refused
-            .get(id)
-            .filter(|agent| self.is_still_connecting(agent))
+        if let Some(refused) = self.fleet.refused.get(id)
+            && self.is_still_connecting(refused)
         {
             view.state = maintenance::rejected_state(refused.why).into();
             view.group = refused.group.to_string();
@@ -130,6 +127,7 @@ impl ViewSources<'_> {
             .map(|(name, plugin)| node_plugin_view(name, plugin, liveness))
             .collect();
         if let Some(node) = self.state.nodes.get(id) {
+            // Errors of the running releases, and signs that clients are served worse (*harm*).
             self.add_errors(id, &node.group, status, view);
             self.add_harm(id, &node.group, view);
         }
@@ -139,6 +137,7 @@ impl ViewSources<'_> {
     pub fn node_in_detail(&self, id: &NodeId, with_modules: bool) -> v1::NodeView {
         let mut view = self.node(id);
         if let Some(report) = self.fleet.reports.get(id) {
+            // The rocks and modules that come with this Kong.
             if let Some(shipped) = &report.shipped {
                 view.kong_rocks.clone_from(&shipped.rocks);
                 if with_modules {
@@ -149,15 +148,22 @@ impl ViewSources<'_> {
             view.plugins_origin
                 .clone_from(&report.status.kong.plugins_origin);
 
-            // An older agent gets the spec without the fields that it does not know.
-            // Only agents up to feature level 2 do not announce their level.
-            let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
-            view.has_newest_spec = report.status.spec_hash == newest.hash();
+            view.has_newest_spec = self.has_newest_spec(id, report);
         }
         view
     }
 
-    /// The plugins on the node that the cluster does not manage.
+    /// Whether the agent has received the node's current desired state, its *spec*.
+    fn has_newest_spec(&self, id: &NodeId, report: &AgentReport) -> bool {
+        // Agents announce their feature level only from level 3 on.
+        let agent_level = report.level().unwrap_or(Level::TWO);
+        // An older agent gets the spec without the fields that it does not know.
+        let newest = node_spec(self.state, id).at_level(agent_level);
+        report.status.spec_hash == newest.hash()
+    }
+
+    /// The plugins on the node that the cluster does not manage. The agent reports such plugins as
+    /// `found`, but its report may be older than an install.
     pub fn unmanaged_plugins(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
         let status = self.fleet.status(id);
         status
@@ -167,18 +173,19 @@ impl ViewSources<'_> {
     }
 
     fn is_unmanaged(&self, id: &NodeId, name: &PluginName) -> bool {
-        let is_installed = self
-            .state
+        !self.is_installed_by_cluster(id, name) || self.has_foreign_copy(id, name)
+    }
+
+    fn is_installed_by_cluster(&self, id: &NodeId, name: &PluginName) -> bool {
+        self.state
             .nodes
             .get(id)
             .and_then(|node| self.state.plugin(&node.group, name))
-            .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
-        if !is_installed {
-            return true;
-        }
-        // The cluster has the plugin on this node, and the report may just be older than that
-        // install. So the plugin is unmanaged only if the agent says explicitly that it is not
-        // kctl's.
+            .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id))
+    }
+
+    /// Whether the agent says explicitly that the node's copy of the plugin is not kctl's.
+    fn has_foreign_copy(&self, id: &NodeId, name: &PluginName) -> bool {
         self.fleet
             .status(id)
             .and_then(|status| status.plugins.get(name)?.failure.as_ref())

@@ -1,4 +1,7 @@
 //! The view of an operation: its steps, each node's progress in them, and what it waits for.
+//!
+//! A node has a *grant* once the leader has told it to act in a step, and a *verdict* once its part
+//! has ended. It is *excused* if the operation went on without it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -119,7 +122,8 @@ impl ViewSources<'_> {
                 .collect(),
             summary: step.summary.clone(),
             checked: summary::of_step(step).unwrap_or_default().into(),
-            // An old operation only counts the nodes on which nothing went wrong.
+            // An old operation no longer lists the nodes on which nothing went wrong. This is their
+            // number.
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
         }
     }
@@ -147,24 +151,18 @@ impl ViewSources<'_> {
             }
             (Some(Verdict::Excused), _) => {
                 view.status = NodeResult::Excused.into();
-                // The operation went on without the node. If no reason is recorded, the leader did
-                // so because the node's Kong was down.
-                if step.kind.reloads() && !operation.interventions.excused.contains_key(id) {
+                // An excuse without a recorded reason means that the node's Kong was down, so the
+                // leader has deferred its reload.
+                let has_recorded_reason = operation.interventions.excused.contains_key(id);
+                if step.kind.reloads() && !has_recorded_reason {
                     (view.code, view.message) =
                         interventions::describe_deferral(operation, step.kind);
                 }
             }
-            // A node has a grant once it was told to act. Show its latest report on that request.
             (None, Some(grant)) if step.phase == StepPhase::Running => {
                 if self.fleet.liveness(id, self.now) == Liveness::Live {
                     let answer = self.fleet.answer(id, &operation.plugin, grant);
-                    view.status = progress_word(step.kind, answer).into();
-                    let obstacle = answer
-                        .and_then(|answer| answer.failure.as_ref().or(answer.waiting.as_ref()));
-                    if let Some(obstacle) = obstacle {
-                        view.code = obstacle.code.to_string();
-                        view.message = obstacle.message.clone();
-                    }
+                    show_progress(step.kind, answer, &mut view);
                 } else {
                     view.status = StepWord::Unreachable.into();
                 }
@@ -172,6 +170,16 @@ impl ViewSources<'_> {
             _ => view.status = StepWord::Pending.into(),
         }
         view
+    }
+}
+
+/// Shows a node that is at work. `answer` is its latest report on this step's grant.
+fn show_progress(kind: StepKind, answer: Option<&PluginStatus>, view: &mut v1::NodeStepView) {
+    view.status = progress_word(kind, answer).into();
+    let Some(answer) = answer else { return };
+    if let Some(obstacle) = answer.failure.as_ref().or(answer.waiting.as_ref()) {
+        view.code = obstacle.code.to_string();
+        view.message = obstacle.message.clone();
     }
 }
 

@@ -15,7 +15,8 @@ impl ViewSources<'_> {
         let mut views = Vec::new();
         for (group, record) in &self.state.groups {
             for (name, plugin) in &record.plugins {
-                // Skip a plugin that is not installed, and that only a dry run has locked.
+                // A dry run also creates a record, for its lock. Show only plugins that are
+                // installed or being installed.
                 if plugin.release.is_some() || self.state.running_change(plugin).is_some() {
                     views.push(self.plugin(group, name, plugin));
                 }
@@ -33,27 +34,13 @@ impl ViewSources<'_> {
         let digest = installed.map(|installed| installed.release);
         let release = digest.and_then(|digest| self.state.releases.get(&digest));
 
-        // The nodes that should run the plugin. Nodes that are leaving, or are ephemeral and
-        // silent, are not *staying* and do not count.
-        let targets: Vec<_> = self
-            .state
-            .staying_nodes_of(group)
-            .map(|(node, _)| node)
-            .filter(|node| plugin.target.includes(node))
-            .collect();
+        let targets = self.list_target_nodes(group, plugin);
         let total = targets.len() as u32;
         let nodes_on_release = self.count_nodes_running(&targets, name, digest);
         let upgrade = operation.map_or_else(Vec::new, |operation| {
             self.upgrade_progress(operation, &targets)
         });
-        // During an upgrade, the plugin counts as enabled with either release.
-        let nodes_on_either_release: u32 = upgrade.iter().map(|release| release.nodes).sum();
-        let nodes_running = nodes_on_release.max(nodes_on_either_release);
-        let stage = if total > 0 && nodes_running == total {
-            Stage::Enabled
-        } else {
-            Stage::Installed
-        };
+        let stage = summarize_stage(total, nodes_on_release, &upgrade);
 
         // The plugin's configurations in Kong that the running operation has recorded.
         let references = operation.map_or(0, |operation| operation.entities.len() as u32);
@@ -84,6 +71,16 @@ impl ViewSources<'_> {
             },
             ..release.map(describe_release).unwrap_or_default()
         }
+    }
+
+    /// The nodes that should run the plugin. Nodes that are being decommissioned, or are ephemeral
+    /// and silent, are not *staying* and do not count.
+    fn list_target_nodes<'s>(&'s self, group: &'s GroupName, plugin: &Plugin) -> Vec<&'s NodeId> {
+        self.state
+            .staying_nodes_of(group)
+            .map(|(node, _)| node)
+            .filter(|node| plugin.target.includes(node))
+            .collect()
     }
 
     /// How many nodes run the new release, and how many the former one. Empty unless the operation
@@ -121,6 +118,17 @@ impl ViewSources<'_> {
             .filter(|status| status.stage == Stage::Enabled)
             .filter(|status| status.loaded.as_ref().map(|release| release.digest) == digest)
             .count() as u32
+    }
+}
+
+/// A plugin is enabled once all its nodes run it. During an upgrade, either release counts.
+fn summarize_stage(total: u32, nodes_on_release: u32, upgrade: &[v1::ReleaseNodes]) -> Stage {
+    let nodes_on_either_release: u32 = upgrade.iter().map(|release| release.nodes).sum();
+    let nodes_running = nodes_on_release.max(nodes_on_either_release);
+    if total > 0 && nodes_running == total {
+        Stage::Enabled
+    } else {
+        Stage::Installed
     }
 }
 

@@ -52,7 +52,8 @@ impl Sample<'_> {
     /// span at their own reload, so none mixes the two releases.
     fn sum(&self, series: &Series) -> RouteCounts {
         let from = self.traffic.node_time(self.from);
-        let (spans, _) = series.split_at(self.traffic.node_time(self.history.until));
+        let until = self.traffic.node_time(self.history.until);
+        let (spans, _later_spans) = series.split_at(until);
         spans
             .iter()
             .filter(|span| span.first > from)
@@ -100,6 +101,7 @@ impl ViewSources<'_> {
                 from: node.loaded_at,
             })
             .collect();
+        // Before the first reload there is no sample, and so nothing to compare.
         let first_reload = new_samples.iter().map(|sample| sample.from).min()?;
 
         // *Staying* nodes are neither being decommissioned, nor ephemeral and silent.

@@ -30,7 +30,7 @@ struct ComparedRoute<'a> {
     new: Option<RouteCounts>,
 }
 
-/// Compares the routes that agents report under `watch_key`.
+/// Compares the routes that agents report under `watch_key`, which identifies the operation.
 pub(super) fn compare(
     watch_key: &str,
     old_samples: &[Sample<'_>],
@@ -38,7 +38,7 @@ pub(super) fn compare(
 ) -> v1::RoutesView {
     let old = Side::new(old_samples, watch_key);
     let new = Side::new(new_samples, watch_key);
-    let Some(count) = new.reports().map(|report| report.route_count).max() else {
+    let Some(route_count) = new.reports().map(|report| report.route_count).max() else {
         // No node with the new release counts by route. `unknown` tells the user why.
         let cause = new_samples
             .iter()
@@ -49,15 +49,14 @@ pub(super) fn compare(
         };
     };
 
-    let mut reports = old.reports().chain(new.reports());
     let routes = rank_routes(&old, &new);
-    let is_each_route_known = reports.all(|report| !report.omits_routes)
-        && routes.iter().all(|route| !route.label.is_ambiguous);
     let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    // The routes without any answer are idle.
+    let idle_count = route_count.saturating_sub(to_u32(routes.len()));
     let shown = routes.iter().take(MAX_SHOWN_ROUTES);
     v1::RoutesView {
         unknown: String::new(),
-        count,
+        count: route_count,
         total: Some(v1::RouteView {
             name: String::new(),
             certain: true,
@@ -66,21 +65,21 @@ pub(super) fn compare(
         }),
         listed: shown.map(ComparedRoute::view).collect(),
         omitted: to_u32(routes.len().saturating_sub(MAX_SHOWN_ROUTES)),
-        idle: is_each_route_known.then(|| count.saturating_sub(to_u32(routes.len()))),
+        idle: has_row_for_each_used_route(&old, &new, &routes).then_some(idle_count),
     }
+}
+
+/// Whether each route with answers is one of `rows`. Only then can the idle routes be counted.
+fn has_row_for_each_used_route(old: &Side<'_>, new: &Side<'_>, rows: &[ComparedRoute<'_>]) -> bool {
+    if old.omits_routes() || new.omits_routes() {
+        return false;
+    }
+    rows.iter().all(|row| !row.label.is_ambiguous)
 }
 
 /// Lists the routes with answers: the most changed routes first, then the busiest.
 fn rank_routes<'a>(old: &Side<'a>, new: &Side<'a>) -> Vec<ComparedRoute<'a>> {
-    let reports = old.reports().chain(new.reports());
-    let mut labels = BTreeMap::new();
-    for (key, route) in reports.flat_map(|report| &report.listed) {
-        let label = labels.entry(*key).or_insert(&route.label);
-        // The sum is uncertain if the label of any node is.
-        if !route.label.is_certain {
-            *label = &route.label;
-        }
-    }
+    let labels = collect_labels(old, new);
     let old_sums = old.sum_by_route();
     let new_sums = new.sum_by_route();
     let old_unlisted = old.count_unlisted_route();
@@ -98,6 +97,19 @@ fn rank_routes<'a>(old: &Side<'a>, new: &Side<'a>) -> Vec<ComparedRoute<'a>> {
     routes
 }
 
+fn collect_labels<'a>(old: &Side<'a>, new: &Side<'a>) -> BTreeMap<RouteKey, &'a RouteLabel> {
+    let reports = old.reports().chain(new.reports());
+    let mut labels = BTreeMap::new();
+    for (key, route) in reports.flat_map(|report| &report.listed) {
+        let label = labels.entry(*key).or_insert(&route.label);
+        // The sum is uncertain if the label of any node is.
+        if !route.label.is_certain {
+            *label = &route.label;
+        }
+    }
+    labels
+}
+
 /// The node's report on the routes, or why it has none.
 fn find_routes<'a>(sample: &Sample<'a>, watch_key: &str) -> Result<&'a WatchedRoutes, &'a str> {
     let report = sample.traffic.report;
@@ -107,14 +119,13 @@ fn find_routes<'a>(sample: &Sample<'a>, watch_key: &str) -> Result<&'a WatchedRo
     let Some(watched) = routes.watches.get(watch_key) else {
         return Err("the agent has not looked the routes up yet");
     };
-    match watched
-        .unknown
-        .as_ref()
-        .or(report.blind_spots.paths.as_ref())
-    {
-        Some(cause) => Err(cause),
-        None => Ok(watched),
+    if let Some(why_routes_are_unknown) = &watched.unknown {
+        return Err(why_routes_are_unknown);
     }
+    if let Some(why_paths_are_unknown) = &report.blind_spots.paths {
+        return Err(why_paths_are_unknown);
+    }
+    Ok(watched)
 }
 
 impl<'a> Side<'a> {
@@ -148,11 +159,16 @@ impl<'a> Side<'a> {
         sums
     }
 
-    /// A route that no node lists had no request, unless the lists are incomplete.
+    /// The counts of a route that no node lists: zero, or `None` if the lists are incomplete.
     fn count_unlisted_route(&self) -> Option<RouteCounts> {
-        let is_complete =
-            !self.nodes.is_empty() && self.reports().all(|report| !report.omits_routes);
-        is_complete.then(RouteCounts::default)
+        if self.nodes.is_empty() || self.omits_routes() {
+            return None;
+        }
+        Some(RouteCounts::default())
+    }
+
+    fn omits_routes(&self) -> bool {
+        self.reports().any(|report| report.omits_routes)
     }
 }
 
@@ -192,7 +208,7 @@ impl ComparedRoute<'_> {
     }
 }
 
-/// The shares behind the columns of the table.
+/// The shares behind the columns of the table: 4xx, 5xx, and answers slower than each time bound.
 fn list_shares(counts: RouteCounts) -> impl Iterator<Item = Share> {
     let statuses = [counts.client_errors, counts.server_errors]
         .map(|hits| Share::new(hits.into(), counts.answers()));

@@ -5,7 +5,7 @@ use kctl_package::native::is_loader;
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
 
-use super::child::{self, Death};
+use super::child::{self, ChildOutput, Death};
 use super::go_plugin;
 use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::report::{LintReport, apply_policies};
@@ -54,46 +54,18 @@ pub fn check_package(
         .cloned()
         .map(|(rule, message)| RawFinding::new(rule, NO_FILE, message))
         .collect();
-    let mut priority = None;
-    let mut last_module = None;
-    let mut needs = Vec::new();
-    let mut death = output.death;
-    for line in output.lines {
-        match line {
-            ChildMessage::Found(raw) => raw_findings.push(raw),
-            ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
-            ChildMessage::Priority(value) => priority = value,
-            ChildMessage::Loading(module) => last_module = Some(module),
-            // The verdict is complete. If the child dies after this message, the plugin is not the
-            // cause.
-            ChildMessage::Judged => death = None,
-            _ => {}
-        }
-    }
+    let mut results = ChildResults::read(output);
+    raw_findings.append(&mut results.findings);
 
-    // An error without a file belongs to the module that was being loaded. The child sends an empty
-    // name for "no module".
-    let file = match last_module {
-        Some(module) if !module.is_empty() => {
-            user_path(loaded, &format!("{}.lua", module.replace('.', "/")))
-        }
-        _ => NO_FILE.to_owned(),
-    };
+    // An error of loading without a file belongs to the module that was being loaded.
+    let last_file = user_path_of_module(loaded, results.last_module.as_deref());
     for raw in &mut raw_findings {
         if raw.file.is_empty() && LOAD_RULES.contains(&raw.rule) {
-            raw.file.clone_from(&file);
+            raw.file.clone_from(&last_file);
         }
     }
-    if let Some(death) = death {
-        let rule = match death {
-            Death::OutOfTime => Code::LOAD_ENDLESS,
-            _ => Code::LOAD_CRASHED,
-        };
-        raw_findings.push(RawFinding::new(
-            rule,
-            &file,
-            format!("loading was stopped: {death}"),
-        ));
+    if let Some(death) = &results.death {
+        raw_findings.push(describe_death(death, &last_file));
     }
 
     let findings = apply_policies(raw_findings, &job.files, policies);
@@ -101,11 +73,57 @@ pub fn check_package(
     let report = LintReport::new(package.plugin.as_str(), &package.version, job.kong);
     Ok(LintReport {
         digest,
-        priority,
-        needs,
+        priority: results.priority,
+        needs: results.needs,
         ..report
     }
     .with_findings(findings))
+}
+
+/// What the child's messages say about the plugin.
+#[derive(Default)]
+struct ChildResults {
+    findings: Vec<RawFinding>,
+    priority: Option<f64>,
+    /// The modules that the plugin needs, and that neither it nor Kong has.
+    needs: Vec<String>,
+    /// The module that the child was loading last.
+    last_module: Option<String>,
+    /// How the child died, if the plugin is the cause.
+    death: Option<Death>,
+}
+
+impl ChildResults {
+    fn read(output: ChildOutput) -> Self {
+        let mut results = Self {
+            death: output.death,
+            ..Self::default()
+        };
+        for message in output.lines {
+            match message {
+                ChildMessage::Found(finding) => results.findings.push(finding),
+                ChildMessage::Needs(module) if !results.needs.contains(&module) => {
+                    results.needs.push(module);
+                }
+                ChildMessage::Priority(priority) => results.priority = priority,
+                ChildMessage::Loading(module) if module.is_empty() => results.last_module = None,
+                ChildMessage::Loading(module) => results.last_module = Some(module),
+                // The child runs no code of the plugin after this message, so the plugin is not the
+                // cause of a later death.
+                ChildMessage::Judged => results.death = None,
+                _ => {}
+            }
+        }
+        results
+    }
+}
+
+fn describe_death(death: &Death, file: &str) -> RawFinding {
+    let rule = match death {
+        Death::OutOfTime => Code::LOAD_ENDLESS,
+        _ => Code::LOAD_CRASHED,
+    };
+    RawFinding::new(rule, file, format!("loading was stopped: {death}"))
 }
 
 /// The job for a package, and the contents of its files.
@@ -161,6 +179,13 @@ fn user_path(loaded: &LoadedPackage, key: &str) -> String {
         }
     }
     key.to_owned()
+}
+
+fn user_path_of_module(loaded: &LoadedPackage, module: Option<&str>) -> String {
+    match module {
+        Some(module) => user_path(loaded, &format!("{}.lua", module.replace('.', "/"))),
+        None => NO_FILE.to_owned(),
+    }
 }
 
 /// The module names that a file outside the plugin may have, with each of its parent directories as

@@ -91,22 +91,24 @@ pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
 
 fn inspect_for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
     let (job, files) = check::build_job(loaded, &kong.into());
-    Ok(run_and_parse(&Job::Inspect(job), &files)?.unwrap_or_else(Inspection::failed))
+    run_and_parse(&Job::Inspect(job), &files, Inspection::failed)
 }
 
-/// Runs the child and returns its description. The outer error means that the child could not run,
-/// and the inner one says why it described nothing.
+/// Runs the child and parses its description. If it gives none, `on_failure` gets the reason and
+/// makes the result. An error means that the child could not start.
 pub(super) fn run_and_parse<T: DeserializeOwned>(
     job: &Job,
     files: &[&[u8]],
-) -> std::io::Result<Result<T, String>> {
+    on_failure: fn(String) -> T,
+) -> std::io::Result<T> {
     let output = child::run(job, files)?;
     for message in output.lines {
         match message {
             ChildMessage::Inspected(json) => {
-                return Ok(serde_json::from_str(&json).map_err(|e| e.to_string()));
+                let description = serde_json::from_str(&json);
+                return Ok(description.unwrap_or_else(|e| on_failure(e.to_string())));
             }
-            ChildMessage::Found(failure) => return Ok(Err(failure.message)),
+            ChildMessage::Found(failure) => return Ok(on_failure(failure.message)),
             _ => {}
         }
     }
@@ -114,5 +116,5 @@ pub(super) fn run_and_parse<T: DeserializeOwned>(
         .death
         .map(|death| death.to_string())
         .unwrap_or_default();
-    Ok(Err(format!("loading was stopped: {death}")))
+    Ok(on_failure(format!("loading was stopped: {death}")))
 }

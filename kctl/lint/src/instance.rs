@@ -22,6 +22,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
+use crate::inspect::Handler;
 use crate::{Inspection, inspect};
 
 /// Modules that define something that can exist only once in a Kong, and what that is.
@@ -68,7 +69,7 @@ impl fmt::Display for Changes {
 /// # Errors
 /// `INSTANCE_UNSUPPORTED`, and those of an invalid name.
 pub fn make(
-    mut loaded: LoadedPackage,
+    loaded: LoadedPackage,
     name: Option<&str>,
     priority: Option<i32>,
 ) -> Result<LoadedPackage, Fault> {
@@ -83,67 +84,95 @@ pub fn make(
         return Ok(loaded);
     }
 
-    let context = match &name {
-        Some(name) => format!("cannot make {name} of {old}"),
-        None => format!("cannot change the priority of {old}"),
+    let result = if loaded.package.runtime().is_lua() {
+        change_lua_plugin(loaded, name.as_ref(), priority)
+    } else {
+        change_go_plugin(loaded, name.as_ref(), priority)
     };
-    // A plugin in Go has no sources to rename. Its priority is an option of its server.
-    if !loaded.package.runtime().is_lua() {
-        let (None, Some(priority)) = (&name, priority) else {
-            return Err(unsupported(
-                format!("{context}: it is an executable"),
-                "--name gives it another name",
-            ));
-        };
+    result.map_err(|fault| mention_request(fault, &old, name.as_ref()))
+}
+
+fn mention_request(fault: Fault, old: &PluginName, name: Option<&PluginName>) -> Fault {
+    if fault.code != Code::INSTANCE_UNSUPPORTED {
+        return fault;
+    }
+    let message = match name {
+        Some(name) => format!("cannot make {name} of {old}: {}", fault.message),
+        None => format!("cannot change the priority of {old}: {}", fault.message),
+    };
+    Fault { message, ..fault }
+}
+
+/// A plugin in Go has no sources to rename. Its priority is an option of its server.
+fn change_go_plugin(
+    mut loaded: LoadedPackage,
+    name: Option<&PluginName>,
+    priority: Option<i32>,
+) -> Result<LoadedPackage, Fault> {
+    if name.is_some() {
+        return Err(unsupported(
+            "it is an executable".into(),
+            "--name gives it another name",
+        ));
+    }
+    if let Some(priority) = priority {
         let mut options = ServerOptions::of(&loaded.package);
         options.override_priority(priority);
         loaded.package = options.apply(loaded.package)?;
-        return Ok(loaded);
     }
+    Ok(loaded)
+}
 
-    let add_context = |fault: Fault| match fault.code {
-        Code::INSTANCE_UNSUPPORTED => Fault {
-            message: format!("{context}: {}", fault.message),
-            ..fault
-        },
-        _ => fault,
-    };
-    let load = |loaded: &LoadedPackage| {
-        inspect(loaded).map_err(|e| packing_error(Code::IO, e.to_string()))
-    };
-
-    if let Some(name) = &name
-        && is_bundled(old.as_str())
-    {
-        loaded = bundled::rename(loaded, name).map_err(add_context)?;
-    } else if let Some(name) = &name {
-        ensure_no_singleton(&loaded.package).map_err(add_context)?;
-        loaded = rename::rename(loaded, name).map_err(add_context)?;
+fn change_lua_plugin(
+    mut loaded: LoadedPackage,
+    name: Option<&PluginName>,
+    priority: Option<i32>,
+) -> Result<LoadedPackage, Fault> {
+    let old = loaded.package.plugin.clone();
+    if let Some(name) = name {
+        loaded = rename_modules(loaded, name)?;
     }
     if let Some(priority) = priority {
         loaded.package = with_priority(&loaded.package, priority)?;
     }
 
-    // The schema's `name` must be the new name too. Often it is already, because the schema
-    // computes it or takes it from a renamed constant. Otherwise, add code that overwrites it.
-    let mut inspection = load(&loaded)?;
-    let schema_name = inspection
-        .schema
-        .as_ref()
-        .ok()
-        .and_then(|schema| schema.name.as_deref());
-    if let Some(name) = &name
-        && (inspection.schema.is_err()
-            || schema_name.is_some_and(|schema_name| schema_name != name.as_str()))
+    let mut inspection = load_in_linter(&loaded)?;
+    if let Some(name) = name
+        && must_overwrite_schema_name(&inspection, name)
     {
         loaded.package = edit_module(&loaded.package, "schema", |source| {
             wrap::wrap_schema(source, name)
         })?;
-        inspection = load(&loaded)?;
+        inspection = load_in_linter(&loaded)?;
     }
-
-    verify(&inspection, &old, name.as_ref(), priority).map_err(add_context)?;
+    verify(&inspection, &old, name, priority)?;
     Ok(loaded)
+}
+
+fn rename_modules(loaded: LoadedPackage, name: &PluginName) -> Result<LoadedPackage, Fault> {
+    if is_bundled(loaded.package.plugin.as_str()) {
+        return bundled::rename(loaded, name);
+    }
+    ensure_no_singleton(&loaded.package)?;
+    rename::rename(loaded, name)
+}
+
+fn load_in_linter(loaded: &LoadedPackage) -> Result<Inspection, Fault> {
+    inspect(loaded).map_err(|e| packing_error(Code::IO, e.to_string()))
+}
+
+/// The schema's `name` must be the new name too. Often it is already, because the schema computes
+/// it or takes it from a renamed constant.
+fn must_overwrite_schema_name(inspection: &Inspection, name: &PluginName) -> bool {
+    let Ok(schema) = &inspection.schema else {
+        // The linter cannot load the schema, so its name may be wrong.
+        return true;
+    };
+    match &schema.name {
+        Some(schema_name) => schema_name != name.as_str(),
+        // Schemas from before Kong 1.0 have no name.
+        None => false,
+    }
 }
 
 /// Sets the priority, without checking the result.
@@ -192,56 +221,65 @@ fn verify(
     name: Option<&PluginName>,
     priority: Option<i32>,
 ) -> Result<(), Fault> {
-    let load_error = |why: &String| {
-        unsupported(
-            format!("the linter cannot load the result to check it: {why}"),
-            "kctl plugin lint without --as and --priority shows whether the plugin itself loads",
-        )
-    };
-    let fail_with = |why: String| Err(unsupported(why, "copy the plugin and change it by hand"));
-
-    // Bundled plugins use parts of Kong that the linter lacks. The preflight loads them.
+    // Bundled plugins use parts of Kong that the linter lacks. A node tests them before it changes.
     if is_bundled(old.as_str()) && priority.is_none() {
         return Ok(());
     }
-    let handler = inspection.handler.as_ref().map_err(load_error)?;
+    let handler = inspection.handler.as_ref().map_err(|why| load_error(why))?;
     if let Some(priority) = priority {
-        if handler.is_shared {
-            return fail_with(
-                "its handler comes from a module outside the plugin, \
-                 so others may get the priority too"
-                    .into(),
-            );
-        }
-        if handler.priority != Some(f64::from(priority)) {
-            return fail_with(format!("its handler does not keep the PRIORITY {priority}"));
-        }
+        verify_priority(handler, priority)?;
     }
+    if let Some(name) = name {
+        verify_name(inspection, old, name)?;
+    }
+    Ok(())
+}
 
-    let Some(name) = name else { return Ok(()) };
-    let schema = inspection.schema.as_ref().map_err(load_error)?;
-    if let Some(other) = schema
-        .name
-        .as_ref()
-        .filter(|actual| *actual != name.as_str())
+fn verify_priority(handler: &Handler, priority: i32) -> Result<(), Fault> {
+    if handler.is_shared {
+        let why = "its handler comes from a module outside the plugin, \
+                   so others may get the priority too";
+        return Err(mismatch_error(why.into()));
+    }
+    if handler.priority != Some(f64::from(priority)) {
+        let why = format!("its handler does not keep the PRIORITY {priority}");
+        return Err(mismatch_error(why));
+    }
+    Ok(())
+}
+
+fn verify_name(inspection: &Inspection, old: &PluginName, name: &PluginName) -> Result<(), Fault> {
+    let schema = inspection.schema.as_ref().map_err(|why| load_error(why))?;
+    if let Some(schema_name) = &schema.name
+        && schema_name != name.as_str()
     {
-        return fail_with(format!("its schema keeps the name {other:?}"));
+        let why = format!("its schema keeps the name {schema_name:?}");
+        return Err(mismatch_error(why));
     }
     // The instance must not require modules of the original, which a node may lack. Those of a
     // bundled plugin are always there.
     if is_bundled(old.as_str()) {
         return Ok(());
     }
-    match inspection
-        .foreign
-        .iter()
-        .find(|module| module.starts_with(&format!("kong.plugins.{old}.")))
-    {
-        Some(module) => fail_with(format!(
+    let old_prefix = format!("kong.plugins.{old}.");
+    let mut outside_modules = inspection.foreign.iter();
+    match outside_modules.find(|module| module.starts_with(&old_prefix)) {
+        Some(module) => Err(mismatch_error(format!(
             "it still requires {module}, by a name that kctl cannot follow"
-        )),
+        ))),
         None => Ok(()),
     }
+}
+
+fn load_error(why: &str) -> Fault {
+    unsupported(
+        format!("the linter cannot load the result to check it: {why}"),
+        "kctl plugin lint without --as and --priority shows whether the plugin itself loads",
+    )
+}
+
+fn mismatch_error(why: String) -> Fault {
+    unsupported(why, "copy the plugin and change it by hand")
 }
 
 /// The path and the source of one of the plugin's own modules.

@@ -3,7 +3,7 @@
 //!
 //! This finds problems in code that loading does not run. A `require` is *optional* in or after a
 //! `pcall` of its module, *conditional* inside a branch, and *deferred* inside a function. A file's
-//! *key* is its path below the Lua root.
+//! *key* is its path below the Lua root. `job.known` lists the modules of the target Kong.
 
 mod versions;
 
@@ -232,26 +232,9 @@ impl<'a> Sources<'a> {
         if self.is_packed(module) {
             return None;
         }
-
-        // The user's sources have the module, but packing has left it out.
-        if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
-            if self.job.known.has_module(module) || kong_includes(module) {
-                return Some((
-                    Code::MODULE_KONGS_OWN,
-                    format!(
-                        "{module} is required; Kong loads its own one, and {file} is not packed"
-                    ),
-                ));
-            }
-            return Some((
-                Code::MODULE_LEFT_OUT,
-                format!(
-                    "{module} is required, but {file} is outside the plugin's directory and is \
-                     not packed"
-                ),
-            ));
+        if let Some(file) = self.find_left_out_file(module) {
+            return Some(self.describe_left_out_module(module, file, kong_includes));
         }
-
         if module.starts_with(&self.module_prefix()) {
             let rule = if optional {
                 Code::DEPENDENCY_OPTIONAL
@@ -260,38 +243,66 @@ impl<'a> Sources<'a> {
             };
             return Some((rule, format!("{module} is required, but not packed")));
         }
-
-        // Of Kong's modules, only those inside another plugin are worth a finding.
         if module == "kong" || module.starts_with("kong.") {
-            return match plugin_of(module) {
-                Some(name) if self.job.known.has_module(module) => Some((
-                    Code::BUNDLED_MODULE,
-                    format!("{module} is a part of Kong's own plugin {name}"),
-                )),
-                Some(name) => Some((
-                    Code::OTHER_PLUGIN,
-                    format!("{module} is a part of the plugin {name}"),
-                )),
-                None => None,
-            };
+            return self.check_kong_module(module);
         }
+        check_third_party_module(module, optional, kong_includes)
+    }
 
-        // What remains is a third-party library.
-        match module {
-            "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
-            _ if kong_includes(module) => None,
-            _ if optional => Some((
-                Code::DEPENDENCY_OPTIONAL,
-                format!("{module} is used if it is installed; Kong does not include it"),
-            )),
-            _ => Some((
-                Code::DEPENDENCY,
-                format!(
-                    "{module} is required, but Kong does not include it: \
-                     nodes without it cannot load the plugin"
-                ),
-            )),
+    /// The file of a module that the user's sources have, but that packing has left out.
+    fn find_left_out_file(&self, module: &str) -> Option<&str> {
+        let (_, file) = self.job.beside.iter().find(|(name, _)| name == module)?;
+        Some(file)
+    }
+
+    fn describe_left_out_module(
+        &self,
+        module: &str,
+        file: &str,
+        kong_includes: &dyn Fn(&str) -> bool,
+    ) -> (Code, String) {
+        if self.job.known.has_module(module) || kong_includes(module) {
+            let message =
+                format!("{module} is required; Kong loads its own one, and {file} is not packed");
+            return (Code::MODULE_KONGS_OWN, message);
         }
+        let message = format!(
+            "{module} is required, but {file} is outside the plugin's directory and is not packed"
+        );
+        (Code::MODULE_LEFT_OUT, message)
+    }
+
+    /// Of Kong's modules, only those inside another plugin are worth a finding.
+    fn check_kong_module(&self, module: &str) -> Option<(Code, String)> {
+        let plugin = plugin_of(module)?;
+        if self.job.known.has_module(module) {
+            let message = format!("{module} is a part of Kong's own plugin {plugin}");
+            return Some((Code::BUNDLED_MODULE, message));
+        }
+        let message = format!("{module} is a part of the plugin {plugin}");
+        Some((Code::OTHER_PLUGIN, message))
+    }
+}
+
+fn check_third_party_module(
+    module: &str,
+    optional: bool,
+    kong_includes: &dyn Fn(&str) -> bool,
+) -> Option<(Code, String)> {
+    match module {
+        "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
+        _ if kong_includes(module) => None,
+        _ if optional => Some((
+            Code::DEPENDENCY_OPTIONAL,
+            format!("{module} is used if it is installed; Kong does not include it"),
+        )),
+        _ => Some((
+            Code::DEPENDENCY,
+            format!(
+                "{module} is required, but Kong does not include it: \
+                 nodes without it cannot load the plugin"
+            ),
+        )),
     }
 }
 

@@ -64,7 +64,45 @@ pub fn find(
 ) -> Vec<RawFinding> {
     let reachable = sources.reachable_files();
     let is_used = |file: &str| reachable.contains(file) || has_run(file);
-    let is_own = |file: &str| file.starts_with("kong/");
+    let (program, modules) = parse_files(job, files, facts, &is_used);
+
+    let module_prefix = sources.module_prefix();
+    let mut flow = Flow::solve(&program, modules, facts, &module_prefix);
+    let mut findings = Vec::new();
+    for node in &program.nodes {
+        findings.extend(check_phase(&program, &mut flow, node));
+    }
+    findings.extend(
+        program
+            .nodes
+            .iter()
+            .filter_map(|node| check_member(&program, &flow, facts, node)),
+    );
+
+    let has_computed_require = sources.has_computed_require(&reachable);
+    // Check globals only in the plugin's own files that may run in Kong: tests and libraries are
+    // written for other environments too. A computed `require` may reach any file.
+    for nodes in program
+        .nodes
+        .chunk_by(|left, right| left.file == right.file)
+    {
+        let file = nodes[0].file;
+        let may_run_in_kong = is_used(file) || (has_computed_require && !is_test(file));
+        if is_own(file) && may_run_in_kong {
+            findings.extend(globals::check_file(&program, &flow, facts, nodes));
+        }
+    }
+    findings
+}
+
+/// Parses the plugin's own files and the libraries that it uses. Also returns, for each module, the
+/// node that stands for the value which the module returns.
+fn parse_files<'a>(
+    job: &'a PluginJob,
+    files: &'a [Vec<u8>],
+    facts: &Facts,
+    is_used: &dyn Fn(&str) -> bool,
+) -> (Program<'a>, BTreeMap<String, NodeId>) {
     let mut program = Program::default();
     let mut modules = BTreeMap::new();
     for (header, source) in job.files.iter().zip(files) {
@@ -82,39 +120,21 @@ pub fn find(
             }
         }
     }
-
-    let module_prefix = sources.module_prefix();
-    let mut flow = Flow::solve(&program, modules, facts, &module_prefix);
-    let mut findings = Vec::new();
-    for node in &program.nodes {
-        findings.extend(check_phase(&program, &mut flow, node));
-    }
-    findings.extend(
-        program
-            .nodes
-            .iter()
-            .filter_map(|node| check_member(&program, &flow, facts, node)),
-    );
-
-    let has_computed_require = sources.has_computed_require(&reachable);
-    // Tests and libraries are written for other environments too, with other globals.
-    for nodes in program
-        .nodes
-        .chunk_by(|left, right| left.file == right.file)
-    {
-        let file = nodes[0].file;
-        let is_test = file
-            .split(['/', '_', '.'])
-            .any(|word| matches!(word, "spec" | "test" | "tests"));
-        let may_run_in_kong = is_used(file) || (has_computed_require && !is_test);
-        if is_own(file) && may_run_in_kong {
-            findings.extend(globals::check_file(&program, &flow, facts, nodes));
-        }
-    }
-    findings
+    (program, modules)
 }
 
-/// Reports a definition that was meant as a phase, and makes `flow` treat it as one.
+/// Whether the file belongs to the plugin, and not to a library.
+fn is_own(file: &str) -> bool {
+    file.starts_with("kong/")
+}
+
+fn is_test(file: &str) -> bool {
+    file.split(['/', '_', '.'])
+        .any(|word| matches!(word, "spec" | "test" | "tests"))
+}
+
+/// Reports a definition such as `function Handler:acess(conf)`. It also makes `flow` treat that
+/// function as the phase, so that the fields of `conf` are checked there too.
 fn check_phase<'a>(
     program: &Program<'a>,
     flow: &mut Flow<'a>,
@@ -127,17 +147,12 @@ fn check_phase<'a>(
         return None;
     };
     let handler = flow.find_handler(table)?;
-    // Beside `init_worker`, a function `init` is a helper.
-    let shortened =
-        pdk::find_shortened_phase(name).filter(|phase| !flow.is_assigned(handler, phase));
-    let phase = find_closest(name, pdk::PHASES).or(shortened)?;
+    let phase = find_meant_phase(flow, handler, name)?;
     let is_function = flow
         .values(value)
         .iter()
         .any(|value| matches!(value, Value::Function(_)));
-    let is_private_on_purpose = name.starts_with('_');
-    let looks_misspelt = is_function && name != phase && !is_private_on_purpose;
-    if !looks_misspelt || is_method_used(program, flow, name) {
+    if !is_function || is_method_used(program, flow, name) {
         return None;
     }
 
@@ -149,6 +164,19 @@ fn check_phase<'a>(
         program.nodes[target].line,
         message,
     ))
+}
+
+/// The phase of which the handler's member `name` is a misspelling or an abbreviation.
+fn find_meant_phase<'a>(flow: &Flow<'a>, handler: Value<'a>, name: &str) -> Option<&'static str> {
+    let is_private_on_purpose = name.starts_with('_');
+    if is_private_on_purpose || pdk::PHASES.contains(&name) {
+        return None;
+    }
+    if let Some(phase) = find_closest(name, pdk::PHASES) {
+        return Some(phase);
+    }
+    // `init` means `init_worker`, unless the handler has that too. Then `init` is a helper.
+    pdk::find_shortened_phase(name).filter(|phase| !flow.is_assigned(handler, phase))
 }
 
 /// Whether the plugin itself may call this function of its handler.
@@ -183,7 +211,8 @@ fn check_member<'a>(
     else {
         return None;
     };
-    // One table that may have the member is enough for silence.
+    // Report nothing if any one table may have the member. That includes each `?` below: there is
+    // no suggestion for a name that is right, or that resembles no other.
     let mut slip = None;
     for &table in flow.values(table) {
         match table {
@@ -231,14 +260,17 @@ fn find_nested_field(facts: &Facts, path: &str, name: &str) -> Option<String> {
 
 /// Whether schema.lua defines the field in code that did not run, such as that for another Kong.
 fn is_conditional_field(program: &Program<'_>, facts: &Facts, field: &str) -> bool {
+    // schema.lua has these keys anyway, so finding one there would prove nothing.
+    let is_in_other_record = facts.fields.values().any(|names| names.contains(field));
+    if is_in_other_record || SCHEMA_KEYWORDS.contains(&field) {
+        return false;
+    }
     let defines_field = |node: &Node<'_>| match node.kind {
         Kind::Member { name, access, .. } => name == field && access == Access::Write,
         _ => false,
     };
-    !SCHEMA_KEYWORDS.contains(&field)
-        && facts.fields.values().all(|names| !names.contains(field))
-        && program
-            .nodes
-            .iter()
-            .any(|node| node.file.ends_with("/schema.lua") && defines_field(node))
+    program
+        .nodes
+        .iter()
+        .any(|node| node.file.ends_with("/schema.lua") && defines_field(node))
 }

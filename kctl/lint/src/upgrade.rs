@@ -20,6 +20,9 @@ use super::report::{Finding, LintReport, Verdict};
 use super::rules::{Policy, Severity};
 use super::target::KongTarget;
 
+const TRY_ONE_NODE_HELP: &str =
+    "upgrade Kong on one node first, and see kctl status before you restart it";
+
 #[derive(Clone, Copy, Debug)]
 pub struct UpgradeCheck<'a> {
     pub target: KongTarget,
@@ -50,8 +53,8 @@ impl UpgradeCheck<'_> {
             .transpose()?;
         let mut report = check_package(&loaded, &self.target.into(), self.policies)?;
 
-        // `MODULE_TAKEN` means that Kong ships a module of the same name. For a borrowed module,
-        // only the report of the release that brings it says so.
+        // `MODULE_TAKEN` means that Kong ships a module of the same name. Drop that finding for a
+        // borrowed module: the report of the release that owns the module has it already.
         let is_borrowed = |finding: &Finding| {
             borrowed_files
                 .iter()
@@ -111,13 +114,7 @@ impl UpgradeCheck<'_> {
             && self.has_same_finding(current_report, finding)
         {
             if finding.severity == Severity::Error {
-                finding.message = format!(
-                    "{}; the linter says so for Kong {} too, which runs the plugin",
-                    finding.message, current_report.kong
-                );
-                finding.help = TRY_ONE_NODE_HELP.to_owned();
-                finding.rule = Code::LOAD_UNCERTAIN;
-                finding.severity = Severity::Warning;
+                soften_false_alarm(finding, current_report);
             }
             return;
         }
@@ -159,20 +156,30 @@ impl UpgradeCheck<'_> {
     fn check_version_is_known(self) -> Option<Finding> {
         let target = self.target;
         let newest = KongTarget::default();
+        if target.number() <= newest.number() {
+            return None;
+        }
         let message = format!("kctl knows Kong only up to {newest}, not what {target} changed");
-        (target.number() > newest.number()).then(|| {
-            Finding::of_plugin(
-                Code::LOAD_UNCERTAIN,
-                Severity::Warning,
-                message,
-                TRY_ONE_NODE_HELP.to_owned(),
-            )
-        })
+        Some(Finding::of_plugin(
+            Code::LOAD_UNCERTAIN,
+            Severity::Warning,
+            message,
+            TRY_ONE_NODE_HELP.to_owned(),
+        ))
     }
 }
 
-const TRY_ONE_NODE_HELP: &str =
-    "upgrade Kong on one node first, and see kctl status before you restart it";
+/// Turns an error into a warning. The linter reports it for the current Kong too, although the
+/// plugin runs there.
+fn soften_false_alarm(finding: &mut Finding, current_report: &LintReport) {
+    finding.message = format!(
+        "{}; the linter says so for Kong {} too, which runs the plugin",
+        finding.message, current_report.kong
+    );
+    finding.help = TRY_ONE_NODE_HELP.to_owned();
+    finding.rule = Code::LOAD_UNCERTAIN;
+    finding.severity = Severity::Warning;
+}
 
 /// The severity of a finding that the target version has and the current one does not. `None` keeps
 /// the rule's usual severity.

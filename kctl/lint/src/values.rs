@@ -50,7 +50,7 @@ impl UnknownSchema {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct ValueVerdict {
     pub objections: Vec<Objection>,
-    /// No rule that the linter only imitates had a part in it.
+    /// False if the verdict depends on a rule of Kong that the linter only imitates.
     pub is_certain: bool,
 }
 
@@ -110,8 +110,10 @@ fn run(
     let lua = go_plugin::as_lua(loaded);
     let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
     job.configs = configs.to_vec();
-    let answer: Result<KnownSchema, UnknownSchema> = run_and_parse(&Job::Validate(job), &files)?
-        .unwrap_or_else(|why_no_answer| Err(UnknownSchema::new(why_no_answer)));
+    let answer: Result<KnownSchema, UnknownSchema> =
+        run_and_parse(&Job::Validate(job), &files, |why_no_answer| {
+            Err(UnknownSchema::new(why_no_answer))
+        })?;
     Ok(match answer {
         Ok(known) => SchemaReading::Known(known),
         Err(unknown) => SchemaReading::Unknown(unknown),

@@ -1,5 +1,7 @@
 //! `--as` for a patched copy of one of Kong's own plugins. Kong keeps the original, so the instance
 //! uses the original's tables and API routes, and the modules that the copy lacks.
+//!
+//! A *singleton* is a module that may exist only once in a Kong, such as `daos` or `api`.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +14,7 @@ use super::{SINGLETONS, ensure_no_singleton, find_module, rebuild, unsupported};
 
 pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
     let original = loaded.package.plugin.clone();
-    // A user's own plugin may have the name of one that only newer Kongs bundle. None of those has
-    // tables (`daos`). So a plugin with such a name and with tables is no copy, and Kong has no
-    // original that could provide its singletons.
-    if original.is_always_bundled() || find_module(&loaded.package, "daos").is_none() {
+    if may_be_copy_of_kong_plugin(&loaded.package) {
         loaded.package = leave_out_singletons(&loaded.package)?;
     } else {
         ensure_no_singleton(&loaded.package)?;
@@ -23,6 +22,13 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     loaded = super::rename::rename(loaded, new)?;
     loaded.package = forward_missing_modules(&loaded.package, &original)?;
     Ok(loaded)
+}
+
+/// A user's own plugin may share its name with one that only newer Kongs bundle, such as
+/// `redirect`. None of those newer plugins has tables, so one with a module `daos` is the user's
+/// own.
+fn may_be_copy_of_kong_plugin(package: &Package) -> bool {
+    package.plugin.is_always_bundled() || find_module(package, "daos").is_none()
 }
 
 /// Whether a module of a plugin, such as `migrations.000_base`, may exist only once in a Kong.
@@ -66,10 +72,7 @@ fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<P
     for module in required.iter().filter(is_missing) {
         // Kong's module would require Kong's own helpers, and so bypass a patched one. Stubs are
         // therefore safe only if the copy has no Lua besides its handler and schema.
-        let mut own_files = package.files.iter().map(|file| file.entry.path.as_str());
-        if let Some(helper) = own_files.find(|path| {
-            path.ends_with(".lua") && !matches!(module_name(path).as_str(), "handler" | "schema")
-        }) {
+        if let Some(helper) = find_helper(package) {
             return Err(unsupported(
                 format!("it lacks the module {module}, and Kong's would not use its {helper}"),
                 "copy all files of Kong's plugin, and patch those",
@@ -80,6 +83,16 @@ fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<P
         files.push((path, format!("return require {target:?}\n").into_bytes()));
     }
     rebuild(package, plugin, files)
+}
+
+/// The path of a Lua file of the plugin other than its handler and schema.
+fn find_helper(package: &Package) -> Option<&str> {
+    package
+        .files
+        .iter()
+        .map(|file| file.entry.path.as_str())
+        .filter(|path| path.ends_with(".lua"))
+        .find(|path| !matches!(module_name(path).as_str(), "handler" | "schema"))
 }
 
 /// The modules below `kong.plugins.NAME` that the plugin requires, without that prefix.

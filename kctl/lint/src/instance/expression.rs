@@ -9,6 +9,9 @@
 //!
 //! Lua passes a file its own module name as `...`. A name that is derived from `...` changes by
 //! itself when [`super::rename`] moves the file, and so needs no edit.
+//!
+//! A parsed file is a list of *nodes*, each after its operands, so one pass evaluates them all. A
+//! *loader* is `require`, or a wrapper such as `function import(name) return require(name) end`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -99,20 +102,12 @@ impl<'a, 'f> Evaluation<'a, 'f> {
 
     /// Here and below, `None` means that nothing is known of the value.
     fn evaluate(&self, node: NodeId) -> Option<Value<'a>> {
-        let file = self.file;
         match *self.program.kind(node) {
-            Kind::Text(ref text) => {
-                let start = self.chunks[file].find_start_of_text(node);
-                Some(only(Piece::Literal(
-                    text,
-                    start.map(|byte| Place { file, byte }),
-                )))
-            }
+            Kind::Text(ref text) => Some(self.evaluate_literal(node, text)),
             Kind::Concat(ref parts) => self.join(parts),
             Kind::Varargs if self.is_module_name(node) => Some(only(Piece::FromModuleName)),
-            // `{ ... }`: the first item of a table is the next node.
-            Kind::Table if self.is_module_name(node + 1) => Some(only(Piece::FromModuleName)),
-            Kind::Table => Some(only(Piece::Table(file))),
+            Kind::Table if self.begins_with_module_name(node) => Some(only(Piece::FromModuleName)),
+            Kind::Table => Some(only(Piece::Table(self.file))),
             // `... or "default"` is always `...`, because a required file has a name.
             Kind::Either(left, _) if self.is(left, Piece::FromModuleName) => {
                 Some(only(Piece::FromModuleName))
@@ -121,24 +116,40 @@ impl<'a, 'f> Evaluation<'a, 'f> {
                 Some(self.values[value].clone())
             }
             Kind::LocalUse { .. } | Kind::Global { .. } => self.evaluate_variable(node),
-            Kind::Member {
-                name: KONG_LOADER, ..
-            } => Some(only(Piece::Loader)),
-            Kind::Member { table, name, .. } => match *self.values[table] {
-                [Piece::Table(file)] => self.fields.get(&(file, name)).cloned(),
-                _ => self.evaluate_unknown_operation(&[table]),
-            },
+            Kind::Member { table, name, .. } => self.evaluate_member(table, name),
             Kind::Element { table, .. } => self.evaluate_unknown_operation(&[table]),
             Kind::Call {
                 function,
                 ref arguments,
             } => self.evaluate_call(function, arguments),
-            Kind::Function { ref parameters, .. } => {
-                let is_loader = self.loaded_parameters.contains(parameters.first()?);
-                is_loader.then(|| only(Piece::Loader))
+            Kind::Function { ref parameters, .. } if self.loads_first_of(parameters) => {
+                Some(only(Piece::Loader))
             }
             _ => None,
         }
+    }
+
+    fn evaluate_literal(&self, node: NodeId, text: &'a str) -> Value<'a> {
+        let file = self.file;
+        let start = self.chunks[file].find_start_of_text(node);
+        only(Piece::Literal(text, start.map(|byte| Place { file, byte })))
+    }
+
+    fn evaluate_member(&self, table: NodeId, name: &'a str) -> Option<Value<'a>> {
+        if name == KONG_LOADER {
+            return Some(only(Piece::Loader));
+        }
+        match *self.values[table] {
+            [Piece::Table(file)] => self.fields.get(&(file, name)).cloned(),
+            _ => self.evaluate_unknown_operation(&[table]),
+        }
+    }
+
+    /// Whether a function passes its first parameter to a loader. Its body was evaluated already.
+    fn loads_first_of(&self, parameters: &[NodeId]) -> bool {
+        parameters
+            .first()
+            .is_some_and(|first| self.loaded_parameters.contains(first))
     }
 
     /// Whether the node's whole value is this piece.
@@ -154,6 +165,12 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             .is_some_and(|node| matches!(node.kind, Kind::Varargs) && !node.context.is_in_function)
     }
 
+    /// Whether the table is `{ ... }`. The items of a table follow it in the list of nodes.
+    fn begins_with_module_name(&self, table: NodeId) -> bool {
+        let first_item = table + 1;
+        self.is_module_name(first_item)
+    }
+
     fn join(&self, parts: &[NodeId]) -> Option<Value<'a>> {
         let pieces = parts.iter().flat_map(|part| self.values[*part].iter());
         let value: Value<'a> = pieces.take(MAX_PIECES + 1).cloned().collect();
@@ -164,6 +181,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         if self.program.variable_name(node) == Some("require") {
             return Some(only(Piece::Loader));
         }
+        // A first parameter that the function has not overwritten.
         if let Kind::LocalUse {
             local,
             assignment: None,
@@ -197,7 +215,8 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         self.evaluate_unknown_operation(arguments)
     }
 
-    /// kctl keeps only whether the result depends on `...`.
+    /// For an operation such as `(...):match("[^.]+$")`, kctl tracks only whether the result
+    /// depends on `...`.
     fn evaluate_unknown_operation(&self, operands: &[NodeId]) -> Option<Value<'a>> {
         let is_derived = operands
             .iter()
@@ -205,6 +224,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         is_derived.then(|| only(Piece::FromModuleName))
     }
 
+    /// If the node calls a loader, records the module or the parameter that it passes.
     fn note_loaded_module(&mut self, node: NodeId) {
         let Some(module) = self.find_module_argument(node) else {
             return;
@@ -247,8 +267,8 @@ pub(super) fn only(piece: Piece<'_>) -> Value<'_> {
     Rc::new([piece])
 }
 
-/// Finds each `a` of `function f(a)` and `local f = function(a)`. Only the calls of such functions
-/// can be found again.
+/// Finds each `a` of `function f(a)` and `local f = function(a)`. Only these functions can become
+/// loaders, because kctl recognizes their calls by the variable `f`.
 fn find_first_parameters(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut first_parameters = BTreeSet::new();
     for node in &program.nodes {

@@ -12,24 +12,23 @@
 //! `"kong.plugins.acl." .. name`, that is a literal and an unknown piece. The literals before the
 //! first other piece are the name's *known prefix*. A `file` is an index into the package's files.
 
+mod checks;
+mod libraries;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::lua::{Kind, NodeId, Scan};
-use kctl_package::{DECLARATION_FILE, LoadedPackage, Package};
+use kctl_package::lua::Kind;
+use kctl_package::{LoadedPackage, Package};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::chunk::{Chunk, Place, file_of};
+use super::chunk::{Chunk, Place};
 use super::expression::{Piece, split_known_prefix};
 use super::reader::{Argument, Names, read};
-use super::{Changes, edit_module, rebuild, unsupported, wrap};
+use super::{Changes, edit_module, rebuild, wrap};
 
 /// The start of the name of every module of a plugin.
 const ROOT: &str = "kong.plugins.";
-/// The directory in the instance for modules that lay beside the plugin.
-const MOVED_LIBRARIES_DIR: &str = "_modules";
-const CANNOT_FOLLOW_HINT: &str = "write the module's name as a string that begins with \
-    kong.plugins.NAME, or derive it from `...`";
 
 /// (path relative to a Lua root, content)
 type Files = Vec<(String, Vec<u8>)>;
@@ -67,8 +66,8 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     // names a shared dictionary, for example. Then rename only the modules.
     let no_constant_edits = Edits::new();
     let renamed = renamer
-        .apply(renamer.plan_constant_edits())
-        .or_else(|_| renamer.apply(no_constant_edits))?;
+        .rename_files(renamer.plan_constant_edits())
+        .or_else(|_| renamer.rename_files(no_constant_edits))?;
 
     // Keep track of the user's path for each file, so that messages can name it.
     for (path_in_package, _) in &mut loaded.origins {
@@ -77,19 +76,22 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         }
     }
 
-    // The handler records which plugin this is a copy of. After several renames, that is still the
-    // first name. A plugin that gets its first name back records nothing.
-    let first_name = earlier_changes.original.unwrap_or_else(|| old.to_owned());
-    let original = (first_name != new.as_str()).then_some(first_name);
-    let changes = Changes {
-        original,
-        ..earlier_changes
-    };
+    let changes = record_rename(earlier_changes, old, new);
     let package = rebuild(&package, new, renamed)?;
     let package = edit_module(&package, "handler", |source| {
         wrap::wrap_handler(source, &changes)
     })?;
     Ok(LoadedPackage { package, ..loaded })
+}
+
+/// The handler records which plugin this is a copy of. After several renames, that is still the
+/// first name. A plugin that gets its first name back records nothing.
+fn record_rename(earlier: Changes, old: &str, new: &PluginName) -> Changes {
+    let first_name = earlier.original.unwrap_or_else(|| old.to_owned());
+    Changes {
+        original: (first_name != new.as_str()).then_some(first_name),
+        priority: earlier.priority,
+    }
 }
 
 /// The package without the code that an earlier `--as` or `--priority` added.
@@ -136,99 +138,21 @@ impl<'a> Renamer<'a> {
 
     /// Whether the old name is at `offset`, after [`ROOT`], and not as a part of a longer name.
     fn is_mention_at(&self, text: &[u8], offset: usize) -> bool {
-        let is_name_byte = |index: usize| {
-            text.get(index)
-                .is_some_and(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte))
-        };
-        let start = offset - ROOT.len();
-        let dotted_root = text[start..offset]
+        let (before, from_root) = text.split_at(offset - ROOT.len());
+        let (root, from_name) = from_root.split_at(ROOT.len());
+        let dotted_root = root
             .iter()
             .map(|&byte| if byte == b'/' { b'.' } else { byte });
+        if !dotted_root.eq(ROOT.bytes()) {
+            return false;
+        }
+        let Some(after) = from_name.strip_prefix(self.old.as_bytes()) else {
+            return false;
+        };
+        let is_name_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-".contains(byte);
         let is_inside_longer_name =
-            is_name_byte(offset + self.old.len()) || start.checked_sub(1).is_some_and(is_name_byte);
-        dotted_root.eq(ROOT.bytes())
-            && text[offset..].starts_with(self.old.as_bytes())
-            && !is_inside_longer_name
-    }
-
-    /// The file as the user knows it, with the line of an expression.
-    fn describe_position(&self, file: usize, node: Option<NodeId>) -> String {
-        let chunk = &self.chunks[file];
-        let path = self
-            .origins
-            .iter()
-            .find(|(to, _)| to == chunk.path)
-            .map_or(chunk.path, |(_, from)| from);
-        node.map_or(path.to_owned(), |node| {
-            format!("{path}:{}", chunk.first_line(node))
-        })
-    }
-
-    fn cannot_follow_error(&self, file: usize, module: &Argument<'_>) -> Fault {
-        let position = self.describe_position(file, Some(module.node));
-        unsupported(
-            format!("{position} requires a module by a name that kctl cannot follow"),
-            CANNOT_FOLLOW_HINT,
-        )
-    }
-
-    /// Fails if a `require` computes a name that may be a module of the plugin, but kctl cannot
-    /// find the string that it would have to edit.
-    fn ensure_names_can_be_followed(&self) -> Result<(), Fault> {
-        for (file, module) in self.required_modules() {
-            let (prefix, Some(next)) = split_known_prefix(&module.value) else {
-                continue;
-            };
-            // The known prefix ends too early to tell, as in `"kong.plugins." .. name`.
-            let may_be_plugin_module = format!("{ROOT}{}", self.old).starts_with(&prefix)
-                && !self.is_plugin_module(&prefix);
-            // A library's `require(name)` gets the whole name from its caller, and kctl edits the
-            // string in the caller.
-            let is_named_by_caller = self.is_library(file) && prefix.is_empty();
-            // Lua passes a module its own name as `...`. A name that is derived from it changes by
-            // itself when the file moves.
-            let follows_file = *next == Piece::FromModuleName;
-            if may_be_plugin_module && !is_named_by_caller && !follows_file {
-                return Err(self.cannot_follow_error(file, module));
-            }
-        }
-        Ok(())
-    }
-
-    /// Rejects a plugin whose name also decides a shared dictionary, or is in a file that kctl
-    /// cannot edit.
-    fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
-        for (file, chunk) in self.chunks.iter().enumerate().take(self.plugin_file_count) {
-            let error_at = |node, why: &str, hint| {
-                unsupported(
-                    format!("{} {why}", self.describe_position(file, node)),
-                    hint,
-                )
-            };
-            if let Some(dict) = self.names[file]
-                .dicts
-                .iter()
-                .find(|d| d.value.contains(&Piece::FromModuleName))
-            {
-                let why = "derives the name of a shared dictionary from the plugin's name";
-                return Err(error_at(
-                    Some(dict.node),
-                    why,
-                    "write the dictionary's name as a string",
-                ));
-            }
-
-            // A C module has its name compiled into its entry point.
-            let is_native = chunk.path.ends_with(".so")
-                && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
-            let declares_module = chunk.path.ends_with(DECLARATION_FILE)
-                && self.find_mentions(chunk.source).next().is_some();
-            if is_native || declares_module {
-                let why = "has a module name that kctl cannot change";
-                return Err(error_at(None, why, "copy the plugin and change it by hand"));
-            }
-        }
-        Ok(())
+            before.last().is_some_and(is_name_byte) || after.first().is_some_and(is_name_byte);
+        !is_inside_longer_name
     }
 
     /// The edit that replaces the old name with the new one.
@@ -287,7 +211,8 @@ impl<'a> Renamer<'a> {
 
     /// Finds the literal that supplies OLD in a computed `kong.plugins.OLD…`.
     fn find_old_name(&self, pieces: &[Piece<'_>]) -> Option<Place> {
-        // Skip as many bytes of the literals as `kong.plugins.` has.
+        // OLD begins after `kong.plugins.`, which may span several literals. `offset` counts from
+        // the start of the current one.
         let mut offset = ROOT.len();
         for piece in pieces {
             let Piece::Literal(text, place) = piece else {
@@ -308,69 +233,9 @@ impl<'a> Renamer<'a> {
         None
     }
 
-    /// The file that an argument of `require` names, if it is a constant.
-    fn find_required_file(&self, module: &Argument<'_>) -> Option<usize> {
-        let (name, None) = split_known_prefix(&module.value) else {
-            return None;
-        };
-        file_of(self.chunks, &name)
-    }
-
-    /// Finds the libraries that each instance needs its own copy of: those that are edited, and
-    /// those that require the plugin or another such library.
-    fn find_libraries_to_move(&self, edits: &Edits) -> BTreeSet<usize> {
-        let mut moved: BTreeSet<usize> = edits
-            .keys()
-            .map(|place| place.file)
-            .filter(|file| self.is_library(*file))
-            .collect();
-        let requires: Vec<(usize, usize)> = self
-            .required_modules()
-            .filter_map(|(file, module)| Some((file, self.find_required_file(module)?)))
-            .collect();
-
-        // Each library that moves may take others along, so repeat until none is added.
-        loop {
-            let former_count = moved.len();
-            for &(file, required_file) in &requires {
-                let requires_moved_file =
-                    !self.is_library(required_file) || moved.contains(&required_file);
-                if self.is_library(file) && requires_moved_file {
-                    moved.insert(file);
-                }
-            }
-            if moved.len() == former_count {
-                return moved;
-            }
-        }
-    }
-
-    /// Fails if a computed name, such as `"lib." .. name`, may stand for one of the `moved`
-    /// libraries. kctl can redirect only a `require` whose whole name it knows.
-    fn ensure_no_computed_name_reaches(&self, moved: &BTreeSet<usize>) -> Result<(), Fault> {
-        for (file, module) in self.required_modules() {
-            let path_prefix = match split_known_prefix(&module.value) {
-                (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),
-                // If `lib/a/b.lua` derives a name from its own, assume that it may require any
-                // module below `lib`.
-                (_, Some(Piece::FromModuleName)) if self.is_library(file) => {
-                    self.chunks[file].path.split(['/', '.']).take(1).collect()
-                }
-                _ => continue,
-            };
-            if moved
-                .iter()
-                .any(|moved| self.chunks[*moved].path.starts_with(&path_prefix))
-            {
-                return Err(self.cannot_follow_error(file, module));
-            }
-        }
-        Ok(())
-    }
-
     /// Renames the modules and applies `edits`. Returns the files of the instance in their original
     /// order.
-    fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
+    fn rename_files(&self, mut edits: Edits) -> Result<Files, Fault> {
         edits.extend(self.plan_module_name_edits());
         let moved = self.find_libraries_to_move(&edits);
         self.ensure_no_computed_name_reaches(&moved)?;
@@ -390,92 +255,12 @@ impl<'a> Renamer<'a> {
         Ok(files)
     }
 
-    /// Whether an argument of `require` names one of the `moved` libraries.
-    fn is_moved(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> bool {
-        self.find_required_file(module)
-            .is_some_and(|file| moved.contains(&file))
-    }
-
-    /// The start of the new name of every moved library.
-    fn moved_prefix(&self) -> String {
-        format!("{ROOT}{}.{MOVED_LIBRARIES_DIR}.", self.new)
-    }
-
-    /// The edit with which a `require` finds a library at its new place.
-    fn prepend_moved_prefix(&self, file: usize, module: &Argument<'_>) -> (Place, Edit) {
-        let chunk = &self.chunks[file];
-        let moved_prefix = self.moved_prefix();
-        let start = Place {
-            file,
-            byte: chunk.program.nodes[module.node].bytes.start,
-        };
-        // `require "lib"` becomes `require "PREFIX.lib"`, and `require(name)` becomes
-        // `require("PREFIX." .. name)`.
-        let begins_with_string = b"\"'[".contains(&chunk.source[start.byte]);
-        let (place, new_text) = match module.value.first() {
-            Some(Piece::Literal(_, Some(place))) if begins_with_string => (*place, moved_prefix),
-            _ => (start, format!("\"{moved_prefix}\" .. ")),
-        };
-        let edit = Edit {
-            bytes_to_delete: 0,
-            new_text,
-        };
-        (place, edit)
-    }
-
     fn new_path(&self, file: usize, moved: &BTreeSet<usize>) -> String {
         let path = self.chunks[file].path;
         match path.strip_prefix(&format!("kong/plugins/{}/", self.old)) {
             Some(rest) => format!("kong/plugins/{}/{rest}", self.new),
             None if moved.contains(&file) => self.moved_prefix().replace('.', "/") + path,
             None => path.to_owned(),
-        }
-    }
-
-    /// The known prefix that an argument of `require` must have after the edits.
-    fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
-        let (name, _) = split_known_prefix(&module.value);
-        if self.is_plugin_module(&name) {
-            let old_root = format!("{ROOT}{}", self.old);
-            let new_root = format!("{ROOT}{}", self.new);
-            name.replacen(&old_root, &new_root, 1)
-        } else if self.is_moved(module, moved) {
-            format!("{}{name}", self.moved_prefix())
-        } else {
-            name
-        }
-    }
-
-    /// Reads the edited files again: each `require` must name the expected module, and each
-    /// dictionary the same one.
-    fn verify_edits(&self, files: &Files, moved: &BTreeSet<usize>) -> Result<(), Fault> {
-        let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
-        let names = read(&chunks);
-        let mut new_names = names
-            .iter()
-            .flat_map(|names| &names.modules)
-            .map(|module| split_known_prefix(&module.value).0);
-        for (file, module) in self.required_modules() {
-            if new_names.next() != Some(self.expected_name(module, moved)) {
-                return Err(self.cannot_follow_error(file, module));
-            }
-        }
-
-        let dicts = |chunk: &Chunk<'_>| Scan::of(chunk.source).dicts;
-        let file_with_other_dicts = self
-            .chunks
-            .iter()
-            .zip(&chunks)
-            .position(|(old, new)| old.source != new.source && dicts(old) != dicts(new));
-        match file_with_other_dicts {
-            None => Ok(()),
-            Some(file) => Err(unsupported(
-                format!(
-                    "{} names modules and a shared dictionary with one constant",
-                    self.describe_position(file, None)
-                ),
-                "write the dictionary's name as a string of its own",
-            )),
         }
     }
 }

@@ -44,26 +44,39 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
         Err(e) => return Err(invalid(first_line(&e.to_string()))),
     }
 
-    let mut count = 0;
-    let mut result = RockspecGlobals::default();
+    Ok(RockspecGlobals {
+        globals: copy_globals(name, &globals)?,
+        undefined: list_sorted_keys(&undefined).map_err(internal)?,
+    })
+}
+
+/// Copies the globals of the rockspec `name` out of Lua, sorted by their names.
+fn copy_globals(name: &str, globals: &Table) -> Result<Vec<(String, Value)>, (Code, String)> {
+    let mut value_count = 0;
+    let mut copies = Vec::new();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
-        let (key, value) = entry.map_err(internal)?;
-        let value = convert_value(&value, 0, &mut count)
-            .ok_or_else(|| endless("its values are too large"))?;
+        let (key, value) = entry.map_err(|e| (Code::ROCKSPEC_INVALID, format!("{name}: {e}")))?;
+        let Some(value) = convert_value(&value, 0, &mut value_count) else {
+            let message = format!("{name}: its values are too large");
+            return Err((Code::ROCKSPEC_ENDLESS, message));
+        };
         if let LuaValue::String(key) = key {
-            result.globals.push((key.to_string_lossy(), value));
+            copies.push((key.to_string_lossy(), value));
         }
     }
-    result.globals.sort_by(|a, b| a.0.cmp(&b.0));
+    copies.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(copies)
+}
 
-    for entry in undefined.pairs::<mlua::LuaString, bool>() {
-        result
-            .undefined
-            .push(entry.map_err(internal)?.0.to_string_lossy());
+fn list_sorted_keys(table: &Table) -> mlua::Result<Vec<String>> {
+    let mut keys = Vec::new();
+    for entry in table.pairs::<mlua::LuaString, bool>() {
+        let (key, _) = entry?;
+        keys.push(key.to_string_lossy());
     }
-    result.undefined.sort();
-    result.undefined.truncate(MAX_VALUES);
-    Ok(result)
+    keys.sort();
+    keys.truncate(MAX_VALUES);
+    Ok(keys)
 }
 
 /// Creates an empty table of globals that records in `undefined` which missing names were read.

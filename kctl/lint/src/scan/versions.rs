@@ -5,8 +5,7 @@
 //! A `require` is *optional* inside a `pcall`, *conditional* inside a branch, and *deferred* inside
 //! a function. `has_run` tells whether a file ran when the linter loaded the plugin.
 //!
-//! `job.known` lists the modules and bundled plugins of this Kong. `job.beside` lists the modules
-//! that the user's sources have, but that packing has left out.
+//! `job.known` lists the modules and bundled plugins of this Kong.
 
 use std::collections::BTreeSet;
 
@@ -34,10 +33,13 @@ impl Sources<'_> {
             Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
             None => module.starts_with("kong."),
         };
-        belongs_to_kong
-            && !self.job.known.has_module(module)
-            && !self.is_packed(module)
-            && self.job.beside.iter().all(|(beside, _)| beside != module)
+        belongs_to_kong && !self.exists_anywhere(module)
+    }
+
+    fn exists_anywhere(&self, module: &str) -> bool {
+        self.job.known.has_module(module)
+            || self.is_packed(module)
+            || self.find_left_out_file(module).is_some()
     }
 
     /// Finds requires of modules that this Kong lacks. Skips fallbacks for other versions of Kong.
@@ -121,6 +123,7 @@ impl Sources<'_> {
             if required_file.is_some_and(has_run) {
                 return true;
             }
+            // The required file did not run although `file` did, so this Kong takes another branch.
             let was_skipped = has_run(file) && is_top_level_branch(require);
             !require.optional && !was_skipped
         })
@@ -141,13 +144,14 @@ impl Sources<'_> {
         let mut findings = Vec::new();
         for file in self.scans.keys() {
             let module = module_name(file);
-            let belongs_to_kong = self.job.known.has_module(&module);
+            let is_own = module.starts_with(&self.module_prefix());
+            if is_own || !self.job.known.has_module(&module) {
+                continue;
+            }
             // `resty.http.connect` belongs to the library `resty.http`.
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
-            if belongs_to_kong
-                && !module.starts_with(&self.module_prefix())
-                && libraries.insert(library)
-            {
+            let is_first_of_library = libraries.insert(library);
+            if is_first_of_library {
                 let message = format!(
                     "Kong {kong} has {module} too, and would load this copy instead of its own"
                 );

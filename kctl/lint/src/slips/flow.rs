@@ -4,24 +4,27 @@
 //! The order of statements does not count: a variable has all values that it ever gets. A node is
 //! evaluated again whenever a slot that it has read gets a new value.
 //!
-//! A *slot* holds the values of a node, or of a table's member. For example, Kong's call of `access`
-//! writes `Config("config")` to the slot of the parameter `conf`. The node `conf.redis` has read that
-//! slot, so it is evaluated again, and gets `Config("config.redis")`.
+//! A *slot* holds the values of a node, or of a table's member. For example, Kong's call of
+//! `access` writes `Config("config")` to the slot of the parameter `conf`. The node `conf.redis`
+//! has read that slot, so it is evaluated again, and gets `Config("config.redis")`.
+
+mod calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::lua::{Kind, NodeId, Program};
 
 use super::Facts;
-use super::pdk::{self, PHASES};
+use super::pdk;
 
 /// Limit for the values of a slot, which bounds the work. Further ones become [`Value::Unknown`].
 const MAX_VALUES: usize = 24;
-/// The member that stands for all computed keys. `lua/facts.lua` uses it too.
+/// A made-up member that stands for all computed keys, as in `t[key]`. `lua/facts.lua` uses it too.
 pub const ELEMENT: &str = "*";
-/// The member that collects the functions and tables of all others, for `policies[name].run(conf)`.
+/// A made-up member with every function and table that the plugin stores in a table. A computed key
+/// may select any of them, as in `policies[name].run(conf)`.
 const DISPATCH: &str = "<dispatch>";
-const QUEUE: &str = "kong.tools.queue";
+/// A made-up member that holds a table's metatable.
 const METATABLE: &str = "<metatable>";
 /// The path of the configuration in [`Facts::fields`].
 const CONFIG: &str = "config";
@@ -115,6 +118,7 @@ impl<'a> Flow<'a> {
         self.settle();
     }
 
+    /// Evaluates the pending nodes until no slot gets a new value.
     fn settle(&mut self) {
         while !self.pending.is_empty() {
             for node in std::mem::take(&mut self.pending) {
@@ -145,16 +149,17 @@ impl<'a> Flow<'a> {
             .find(|value| *value != Value::Unknown && handlers.contains(value))
     }
 
-    fn open(&mut self, slot: Slot<'a>) -> &mut Contents<'a> {
+    fn contents_mut(&mut self, slot: Slot<'a>) -> &mut Contents<'a> {
         match slot {
             Slot::Node(node) => &mut self.nodes[find_holder(self.program, node)],
             Slot::Member(table, name) => self.members.entry((table, name)).or_default(),
         }
     }
 
+    /// Returns the slot's values, and has the current node evaluated again when it gets more.
     fn read(&mut self, slot: Slot<'a>) -> Vec<Value<'a>> {
         let reader = self.current;
-        let contents = self.open(slot);
+        let contents = self.contents_mut(slot);
         contents.readers.insert(reader);
         contents.values.clone()
     }
@@ -164,7 +169,7 @@ impl<'a> Flow<'a> {
         if matches!(slot, Slot::Member(Value::Unknown, _)) {
             return;
         }
-        let contents = self.open(slot);
+        let contents = self.contents_mut(slot);
         contents.is_assigned = true;
         let old_count = contents.values.len();
         for &value in values {
@@ -221,21 +226,14 @@ impl<'a> Flow<'a> {
             Kind::Call {
                 function,
                 ref arguments,
-            } => self.follow(Slot::Node(function), |flow, function| match function {
-                Value::Library(path) => flow.call_library(path, arguments),
-                _ => flow.call(function, 0, arguments),
-            }),
+            } => self.evaluate_call(function, arguments),
             Kind::Assignment { target, value, .. } => {
                 self.assign(target, value);
                 Vec::new()
             }
             // Kong calls the phases of the table that handler.lua returns.
             Kind::Result if self.handler == Some(node) => {
-                for handler in self.read(Slot::Node(node)) {
-                    for phase in PHASES {
-                        self.call_phase(handler, phase, phase);
-                    }
-                }
+                self.call_all_phases(node);
                 Vec::new()
             }
             Kind::Result
@@ -260,141 +258,54 @@ impl<'a> Flow<'a> {
     }
 
     fn assign_member(&mut self, table: NodeId, name: &'a str, value: NodeId) {
-        let mut code = self.read(Slot::Node(value));
-        code.retain(|value| matches!(value, Value::Function(_) | Value::Table(_)));
+        let mut dispatch_targets = self.read(Slot::Node(value));
+        dispatch_targets.retain(|value| matches!(value, Value::Function(_) | Value::Table(_)));
         for table in self.read(Slot::Node(table)) {
-            self.write(Slot::Member(table, DISPATCH), &code);
+            self.write(Slot::Member(table, DISPATCH), &dispatch_targets);
             self.copy(value, Slot::Member(table, name));
         }
     }
 
     fn read_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
         let mut values = self.read(Slot::Member(table, name));
-        // The table inherits from the `__index` of its metatable.
-        values.extend(
-            self.follow(Slot::Member(table, METATABLE), |flow, metatable| {
-                flow.follow(Slot::Member(metatable, "__index"), |flow, class| {
-                    flow.read(Slot::Member(class, name))
-                })
-            }),
-        );
-        // What the member is if the plugin does not set it.
-        let predefined = match table {
-            Value::Table(_) | Value::Function(_) => return values,
-            Value::GLOBALS => Some(Value::Library(name)),
-            Value::Library(path) => {
-                let path = format!("{path}.{name}");
-                pdk::list_tables()
-                    .chain(FOLLOWED_MEMBERS)
-                    .find(|known| *known == path)
-                    .map(Value::Library)
-            }
-            Value::Config(path) => [name, ELEMENT].into_iter().find_map(|member| {
-                let (path, _) = self
-                    .facts
-                    .fields
-                    .get_key_value(&format!("{path}.{member}"))?;
-                Some(Value::Config(path))
-            }),
-            Value::ConfigList => Some(Value::Config(CONFIG)),
-            Value::Foreign(_) | Value::Unknown => None,
-        };
-        values.push(predefined.unwrap_or(Value::Unknown));
+        values.extend(self.read_inherited_member(table, name));
+        values.extend(self.find_predefined_member(table, name));
         values
     }
 
-    /// The parameters and the result of one of the plugin's functions.
-    fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
-        if let Value::Function(node) = function
-            && let Kind::Function { parameters, result } = self.program.kind(node)
-        {
-            return Some((parameters, *result));
+    /// A table inherits from the `__index` of its metatable.
+    fn read_inherited_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+        let mut values = Vec::new();
+        for metatable in self.read(Slot::Member(table, METATABLE)) {
+            for class in self.read(Slot::Member(metatable, "__index")) {
+                values.extend(self.read(Slot::Member(class, name)));
+            }
         }
-        None
+        values
     }
 
-    /// Passes the arguments of `phase` to the handler's function `name`.
-    fn call_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
-        let config = match phase {
-            "init_worker" => None,
-            "configure" => Some(Value::ConfigList),
-            _ => Some(Value::Config(CONFIG)),
-        };
-        for function in self.read_member(handler, name) {
-            let (parameters, _) = self.find_signature(function).unwrap_or_default();
-            for (&parameter, value) in parameters.iter().zip([handler].into_iter().chain(config)) {
-                self.write(Slot::Node(parameter), &[value]);
-            }
+    /// The member's value if the plugin does not set it. The plugin's own tables have none.
+    fn find_predefined_member(&self, table: Value<'a>, name: &'a str) -> Option<Value<'a>> {
+        match table {
+            Value::Table(_) | Value::Function(_) => None,
+            Value::GLOBALS => Some(Value::Library(name)),
+            Value::Library(path) => Some(find_library_member(path, name)),
+            Value::Config(path) => Some(self.find_config_member(path, name)),
+            Value::ConfigList => Some(Value::Config(CONFIG)),
+            Value::Foreign(_) | Value::Unknown => Some(Value::Unknown),
         }
     }
 
-    /// Passes the arguments to the parameters after the first `skipped`, and returns the result.
-    fn call(
-        &mut self,
-        function: Value<'a>,
-        skipped: usize,
-        arguments: &[NodeId],
-    ) -> Vec<Value<'a>> {
-        let Some((parameters, result)) = self.find_signature(function) else {
-            return vec![Value::Foreign(self.current)];
-        };
-        for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
-            self.copy(argument, Slot::Node(parameter));
+    /// The schema's field `name` below `path`, else the element of an array or map at `path`.
+    fn find_config_member(&self, path: &str, name: &str) -> Value<'a> {
+        let facts: &'a Facts = self.facts;
+        for member in [name, ELEMENT] {
+            let member_path = format!("{path}.{member}");
+            if let Some((member_path, _)) = facts.fields.get_key_value(&member_path) {
+                return Value::Config(member_path);
+            }
         }
-        self.read(Slot::Node(result))
-    }
-
-    fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
-        match (path, arguments) {
-            ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
-                return vec![Value::Library(QUEUE)];
-            }
-            ("require", &[name]) => {
-                if let Some(module) = self.find_module(name) {
-                    return self.read(Slot::Node(module));
-                }
-            }
-            ("assert", &[value, ..]) => return self.read(Slot::Node(value)),
-            ("setmetatable", &[table, metatable]) => {
-                self.assign_member(table, METATABLE, metatable);
-                return self.read(Slot::Node(table));
-            }
-            ("rawset", &[table, key, value]) => {
-                if let Some(name) = self.program.text(key) {
-                    self.assign_member(table, name, value);
-                }
-            }
-            // These call a function with some of their own arguments.
-            ("pcall", [callback, rest @ ..])
-            | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
-            | ("xpcall", [callback, _, rest @ ..])
-            | ("kong.cache.get", [_, _, _, callback, rest @ ..]) => {
-                self.follow(Slot::Node(*callback), |flow, function| {
-                    flow.call(function, 0, rest)
-                });
-            }
-            // The first parameter of a timer is `premature`.
-            ("ngx.timer.at" | "ngx.timer.every", [_, callback, rest @ ..]) => {
-                self.follow(Slot::Node(*callback), |flow, function| {
-                    flow.call(function, 1, rest)
-                });
-            }
-            _ => {}
-        }
-        vec![Value::Foreign(self.current)]
-    }
-
-    fn find_module(&self, name: NodeId) -> Option<NodeId> {
-        let module = match self.program.kind(name) {
-            Kind::Text(module) => module.replace('/', "."),
-            // As in `"kong.plugins." .. name .. ".access"`.
-            Kind::Concat(parts) => {
-                let end = self.program.text(*parts.last()?)?;
-                format!("{}{}", self.module_prefix, end.trim_start_matches('.'))
-            }
-            _ => return None,
-        };
-        self.modules.get(&module).copied()
+        Value::Unknown
     }
 }
 
@@ -409,4 +320,13 @@ fn find_holder(program: &Program<'_>, mut node: NodeId) -> NodeId {
             _ => return node,
         };
     }
+}
+
+/// Of the members of libraries, only the PDK's tables and the [`FOLLOWED_MEMBERS`] are tracked.
+fn find_library_member(path: &str, name: &str) -> Value<'static> {
+    let member_path = format!("{path}.{name}");
+    pdk::list_tables()
+        .chain(FOLLOWED_MEMBERS)
+        .find(|tracked_path| *tracked_path == member_path)
+        .map_or(Value::Unknown, Value::Library)
 }

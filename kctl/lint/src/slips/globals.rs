@@ -44,73 +44,94 @@ pub fn check_file<'a>(
     facts: &Facts,
     nodes: &[Node<'a>],
 ) -> Vec<RawFinding> {
-    let mut locals = Vec::new();
-    let mut usages = BTreeMap::new();
-    for node in nodes {
-        match node.kind {
-            Kind::Local { name, .. } => locals.push(name),
-            Kind::Global {
-                name,
-                scope,
-                access,
-                ..
-            } => {
-                let first = Usage {
-                    node,
-                    scope,
-                    access,
-                    count: 0,
-                };
-                usages.entry(name).or_insert(first).count += 1;
-            }
-            // Any name may be defined in such a file, so report none.
-            _ if changes_environment(program, flow, node) => return Vec::new(),
-            _ => {}
-        }
+    if nodes
+        .iter()
+        .any(|node| changes_environment(program, flow, node))
+    {
+        // Any name may be defined in such a file.
+        return Vec::new();
     }
 
+    let locals = collect_locals(nodes);
     let mut findings = Vec::new();
-    for (name, usage) in usages {
+    for (name, usage) in collect_usages(nodes) {
         if facts.globals.contains(name)
             || MAY_BE_NIL.contains(&name)
             || flow.is_assigned(Value::GLOBALS, name)
         {
             continue;
         }
-        let Usage {
-            node,
-            scope,
-            access,
-            count,
-        } = usage;
-        let is_usual_local = USUAL_LOCALS.contains(&name);
-        let visible = program.list_locals(scope).map(|(_, name)| name);
-        let hint = match find_closest(
-            name,
-            visible.chain(facts.globals.iter().map(String::as_str)),
-        ) {
+        let visible_locals = program.list_locals(usage.scope).map(|(_, name)| name);
+        let defined_names = visible_locals.chain(facts.globals.iter().map(String::as_str));
+        let is_local_elsewhere = locals.contains(&name);
+        let hint = match find_closest(name, defined_names) {
             Some(meant) => format!("; did you mean {meant}?"),
-            // `type(x)` and `x = x or 1` expect that the global may be missing.
-            None if access == Access::Probe && !is_usual_local => continue,
-            // A switch for tests, such as `_UNIT_TEST`.
-            None if access == Access::Test && name.starts_with('_') => continue,
-            None if locals.contains(&name) => {
+            None if expects_nil(name, &usage, is_local_elsewhere) => continue,
+            None if is_local_elsewhere => {
                 "; the local of that name is not in scope here".to_owned()
             }
-            // `if tracer then tracer.start() end` expects that the global may be missing.
-            None if access == Access::Test && count > 1 && !is_usual_local => continue,
             None => String::new(),
         };
         let message = format!("{name} is not defined{hint}");
         findings.push(RawFinding::at_line(
             Code::GLOBAL_UNDEFINED,
-            node.file,
-            node.line,
+            usage.node.file,
+            usage.node.line,
             message,
         ));
     }
     findings.sort_by_key(|finding| finding.line);
     findings
+}
+
+/// The globals that the nodes use, by name.
+fn collect_usages<'n, 'a>(nodes: &'n [Node<'a>]) -> BTreeMap<&'a str, Usage<'n, 'a>> {
+    let mut usages = BTreeMap::new();
+    for node in nodes {
+        if let Kind::Global {
+            name,
+            scope,
+            access,
+            ..
+        } = node.kind
+        {
+            let first = Usage {
+                node,
+                scope,
+                access,
+                count: 0,
+            };
+            usages.entry(name).or_insert(first).count += 1;
+        }
+    }
+    usages
+}
+
+/// The names of all local variables, in any scope.
+fn collect_locals<'a>(nodes: &[Node<'a>]) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for node in nodes {
+        if let Kind::Local { name, .. } = node.kind {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// Whether the code expects that the global may be missing, so that reading it is no mistake.
+fn expects_nil(name: &str, usage: &Usage<'_, '_>, is_local_elsewhere: bool) -> bool {
+    if USUAL_LOCALS.contains(&name) {
+        return false;
+    }
+    match usage.access {
+        // `type(x)` or `x = x or 1`.
+        Access::Probe => true,
+        // A switch for tests, as in `if _UNIT_TEST then`.
+        Access::Test if name.starts_with('_') => true,
+        // `if tracer then tracer.start() end`: a test, and then a use.
+        Access::Test => usage.count > 1 && !is_local_elsewhere,
+        Access::Read | Access::Write => false,
+    }
 }
 
 /// Whether the node is a call after which the file has globals that the linter does not know.

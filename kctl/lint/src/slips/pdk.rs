@@ -23,7 +23,8 @@ pub const PHASES: [&str; 14] = [
     "ws_close",
 ];
 
-/// The members of each table, such as `kong.request`.
+/// The members of each table, such as `kong.request`. A line of pdk.txt has a table and some of its
+/// members: `kong.ctx core plugin shared`.
 static TABLES: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| {
     let mut tables: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for line in include_str!("pdk.txt")
@@ -43,31 +44,40 @@ pub fn list_tables() -> impl Iterator<Item = &'static str> {
 
 /// The full name that `table.name` most likely means. `None` if it exists or resembles nothing.
 pub fn suggest(table: &str, name: &str) -> Option<String> {
-    let members = TABLES
-        .get(table)
-        .filter(|members| !members.contains(name))?;
-    // `kong.request.set_header` is one letter from `get_header`, but means the other request.
+    let members = TABLES.get(table)?;
+    if members.contains(name) {
+        return None;
+    }
+    // Try the other tables first: `kong.request.set_header` is one letter from `get_header`, but
+    // means `kong.service.request.set_header`.
+    if let Some(counterpart) = find_counterpart_with(table, name) {
+        return Some(format!("{counterpart}.{name}"));
+    }
+    if let Some(owner) = find_owner(table, name) {
+        return Some(format!("{owner}.{name}"));
+    }
+    let meant = find_similar_member(members, name)?;
+    Some(format!("{table}.{meant}"))
+}
+
+/// `kong.service.X` for `kong.X` and the reverse, if that table has `name`.
+fn find_counterpart_with(table: &str, name: &str) -> Option<String> {
     let counterpart = match table.strip_prefix("kong.service.") {
         Some(rest) => format!("kong.{rest}"),
         None => table.replace("kong.", "kong.service."),
     };
-    if TABLES
-        .get(counterpart.as_str())
-        .is_some_and(|members| members.contains(name))
-    {
-        return Some(format!("{counterpart}.{name}"));
-    }
+    let members = TABLES.get(counterpart.as_str())?;
+    members.contains(name).then_some(counterpart)
+}
 
-    if let Some(owner) = find_owner(table, name) {
-        return Some(format!("{owner}.{name}"));
-    }
-
+/// Tries, in this order: a missing or surplus `get_`, a typo, an abbreviation.
+fn find_similar_member<'a>(members: &BTreeSet<&'a str>, name: &str) -> Option<&'a str> {
     let names = || members.iter().copied();
-    let meant = names()
+    names()
         .find(|member| member.trim_start_matches("get_") == name.trim_start_matches("get_"))
+        // The PDK says `clear_header` where people expect `remove_header`.
         .or_else(|| find_closest(&name.replace("remove_", "clear_"), names()))
-        .or_else(|| find_abbreviation(name, names()))?;
-    Some(format!("{table}.{meant}"))
+        .or_else(|| find_abbreviation(name, names()))
 }
 
 /// The table that really has `name`: a child of `table`, or else the only table with that member.

@@ -1,0 +1,136 @@
+//! Follows values through calls, for the linter's analysis of which values an expression may have.
+//!
+//! A *node* is an expression of the parsed plugin, and its *slot* holds its possible values. A call
+//! copies the values of each argument to the slot of its parameter, and yields those of the
+//! function's result. [`Flow::follow`] does a step for each value of a slot. [`Value::Library`] is
+//! a global such as `ngx.timer.at`, and [`Value::Foreign`] is the result of unknown code.
+
+use kctl_package::lua::{Kind, NodeId};
+
+use super::{CONFIG, Flow, METATABLE, Slot, Value};
+use crate::slips::pdk::PHASES;
+
+const QUEUE: &str = "kong.tools.queue";
+
+/// How many parameters [`Flow::call`] skips.
+const FROM_FIRST_PARAMETER: usize = 0;
+const FROM_SECOND_PARAMETER: usize = 1;
+
+impl<'a> Flow<'a> {
+    /// Calls each function that the node `function` may be, and joins their results.
+    pub(super) fn evaluate_call(&mut self, function: NodeId, arguments: &[NodeId]) -> Vec<Value<'a>> {
+        self.follow(Slot::Node(function), |flow, function| match function {
+            Value::Library(path) => flow.call_library(path, arguments),
+            _ => flow.call(function, FROM_FIRST_PARAMETER, arguments),
+        })
+    }
+
+    /// Does what Kong does with the result of handler.lua.
+    pub(super) fn call_all_phases(&mut self, handler_result: NodeId) {
+        for handler in self.read(Slot::Node(handler_result)) {
+            for phase in PHASES {
+                self.call_phase(handler, phase, phase);
+            }
+        }
+    }
+
+    /// Passes the arguments of `phase` to the handler's function `name`.
+    pub(super) fn call_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
+        let config = match phase {
+            "init_worker" => None,
+            "configure" => Some(Value::ConfigList),
+            _ => Some(Value::Config(CONFIG)),
+        };
+        for function in self.read_member(handler, name) {
+            let Some((parameters, _)) = self.find_signature(function) else {
+                continue;
+            };
+            // Kong calls `handler:access(config)`, so the handler itself is the first argument.
+            let arguments = [handler].into_iter().chain(config);
+            for (&parameter, value) in parameters.iter().zip(arguments) {
+                self.write(Slot::Node(parameter), &[value]);
+            }
+        }
+    }
+
+    /// Passes the arguments to the parameters after the first `skipped`, and returns the result.
+    fn call(
+        &mut self,
+        function: Value<'a>,
+        skipped: usize,
+        arguments: &[NodeId],
+    ) -> Vec<Value<'a>> {
+        let Some((parameters, result)) = self.find_signature(function) else {
+            return vec![Value::Foreign(self.current)];
+        };
+        for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
+            self.copy(argument, Slot::Node(parameter));
+        }
+        self.read(Slot::Node(result))
+    }
+
+    /// The parameters and the result of one of the plugin's functions.
+    fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
+        if let Value::Function(node) = function
+            && let Kind::Function { parameters, result } = self.program.kind(node)
+        {
+            return Some((parameters, *result));
+        }
+        None
+    }
+
+    /// Imitates the functions of Lua and Kong that pass values on. Any other result is `Foreign`.
+    fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
+        match (path, arguments) {
+            ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
+                return vec![Value::Library(QUEUE)];
+            }
+            ("require", &[name]) => {
+                if let Some(module) = self.find_module(name) {
+                    return self.read(Slot::Node(module));
+                }
+            }
+            ("assert", &[value, ..]) => return self.read(Slot::Node(value)),
+            ("setmetatable", &[table, metatable]) => {
+                self.assign_member(table, METATABLE, metatable);
+                return self.read(Slot::Node(table));
+            }
+            ("rawset", &[table, key, value]) => {
+                if let Some(name) = self.program.text(key) {
+                    self.assign_member(table, name, value);
+                }
+            }
+            // These call a function with some of their own arguments.
+            ("pcall", [callback, rest @ ..])
+            | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
+            | ("xpcall", [callback, _, rest @ ..])
+            | ("kong.cache.get", [_, _, _, callback, rest @ ..]) => {
+                self.follow(Slot::Node(*callback), |flow, function| {
+                    flow.call(function, FROM_FIRST_PARAMETER, rest)
+                });
+            }
+            // The first parameter of a timer is `premature`.
+            ("ngx.timer.at" | "ngx.timer.every", [_, callback, rest @ ..]) => {
+                self.follow(Slot::Node(*callback), |flow, function| {
+                    flow.call(function, FROM_SECOND_PARAMETER, rest)
+                });
+            }
+            _ => {}
+        }
+        vec![Value::Foreign(self.current)]
+    }
+
+    /// The node with the result of the module that the argument `name` of `require` names.
+    fn find_module(&self, name: NodeId) -> Option<NodeId> {
+        let module = match self.program.kind(name) {
+            Kind::Text(module) => module.replace('/', "."),
+            // As in `"kong.plugins." .. name .. ".access"`.
+            Kind::Concat(parts) => {
+                let end = self.program.text(*parts.last()?)?;
+                format!("{}{}", self.module_prefix, end.trim_start_matches('.'))
+            }
+            _ => return None,
+        };
+        self.modules.get(&module).copied()
+    }
+}

@@ -74,16 +74,7 @@ pub fn build_and_read(
         .map_err(build_error)?;
     let in_scratch = |name: &str| scratch.path().join(name);
     copy(&sources, &in_scratch("sources"), &mut CopiedSize::default())?;
-    // LuaRocks runs in the copy, so it needs the rockspec's path from there.
-    let rockspec = match rockspec.strip_prefix(&sources) {
-        Ok(inside) => inside.to_path_buf(),
-        // The rockspec lies outside the sources, so it is copied beside them.
-        Err(_) => {
-            let name = rockspec.file_name().unwrap_or_default();
-            fs::copy(&rockspec, scratch.path().join(name)).map_err(build_error)?;
-            Path::new("..").join(name)
-        }
-    };
+    let rockspec = place_rockspec(&rockspec, &sources, scratch.path())?;
 
     fs::write(in_scratch("config.lua"), LUAROCKS_CONFIG).map_err(build_error)?;
     run_luarocks(&luarocks, scratch.path(), &rockspec)?;
@@ -98,6 +89,17 @@ pub fn build_and_read(
         ..options.clone()
     };
     Ok((read(&in_scratch("rock"), &read_options, lua)?, version))
+}
+
+/// Returns the rockspec's path relative to the copy of the sources, where LuaRocks runs. A rockspec
+/// from outside the sources is first copied beside them.
+fn place_rockspec(rockspec: &Path, sources: &Path, scratch: &Path) -> Result<PathBuf, Fault> {
+    if let Ok(inside) = rockspec.strip_prefix(sources) {
+        return Ok(inside.to_path_buf());
+    }
+    let name = rockspec.file_name().unwrap_or_default();
+    fs::copy(rockspec, scratch.join(name)).map_err(build_error)?;
+    Ok(Path::new("..").join(name))
 }
 
 /// Fails if LuaRocks has put anything into its directory for C modules.
@@ -235,20 +237,21 @@ fn run_luarocks(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), 
         return Ok(());
     }
 
-    let output = fs::read(&log).unwrap_or_default();
-    let output = String::from_utf8_lossy(&output);
-    // The reason is at the end of the output.
-    let skipped = output
-        .trim()
-        .chars()
-        .count()
-        .saturating_sub(MAX_QUOTED_CHARS);
-    let output: String = output.trim().chars().skip(skipped).collect();
+    let output = read_end_of_log(&log);
     Err(Fault::new(
         Code::BUILD_FAILED,
         format!("`luarocks make {}` failed: {output}", rockspec.display()),
     )
     .hint("run that command in the plugin's directory and fix what it reports"))
+}
+
+/// The end of LuaRocks's output, where it says why a build failed.
+fn read_end_of_log(log: &Path) -> String {
+    let bytes = fs::read(log).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let text = text.trim();
+    let excess = text.chars().count().saturating_sub(MAX_QUOTED_CHARS);
+    text.chars().skip(excess).collect()
 }
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
@@ -269,6 +272,11 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
 
 /// Turns a LuaRocks tree that has one rock into the layout of a rock. Returns the version with its
 /// revision.
+///
+/// ```text
+/// tree/lib/luarocks/rocks-5.1/NAME/VERSION/rock_manifest  →  rock/rock_manifest
+/// tree/share/lua/5.1/                                     →  rock/lua/
+/// ```
 fn convert_tree_to_rock(tree: &Path, rock: &Path) -> io::Result<String> {
     let find_subdirectory = |dir: PathBuf| {
         let found = fs::read_dir(dir)?
@@ -277,8 +285,8 @@ fn convert_tree_to_rock(tree: &Path, rock: &Path) -> io::Result<String> {
             .map(|e| e.path());
         found.ok_or_else(|| io::Error::other("LuaRocks reported success but installed nothing"))
     };
-    // The rock's own files are in `NAME/VERSION`.
-    let version_dir = find_subdirectory(find_subdirectory(tree.join("lib/luarocks/rocks-5.1"))?)?;
+    let name_dir = find_subdirectory(tree.join("lib/luarocks/rocks-5.1"))?;
+    let version_dir = find_subdirectory(name_dir)?;
     fs::create_dir(rock)?;
     fs::copy(
         version_dir.join("rock_manifest"),

@@ -85,11 +85,13 @@ impl Downloader {
             body: Vec::new(),
         };
 
-        while status.is_success()
-            && let Some(chunk) = response
-                .chunk()
-                .await
-                .map_err(|e| download_error(url, &describe_error(e)))?
+        if !status.is_success() {
+            return Ok(answer);
+        }
+        while let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(|e| download_error(url, &describe_error(e)))?
         {
             answer.body.extend_from_slice(&chunk);
             if answer.body.len() as u64 > limit {
@@ -127,23 +129,13 @@ impl Downloader {
                 .await
                 .map_err(|e| to_failure(download_error(first_url, &describe_error(e))))?;
 
-            if !response.status().is_redirection() {
-                return Ok(response);
-            }
-            // A redirect without a usable target is the final answer; the caller sees its status.
-            let location = response.headers().get(LOCATION);
-            let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
+            let Some(mut next) = find_redirect_target(&url, &response) else {
                 return Ok(response);
             };
             if url.scheme() == "https" && next.scheme() == "http" {
                 return Err(download_error(first_url, "it redirects from https to http").into());
             }
-            // A password in the URL follows redirects only within the same server.
-            if next.origin() == url.origin() && next.username().is_empty() {
-                // These fail only for a URL without a host.
-                let _ = next.set_username(url.username());
-                let _ = next.set_password(url.password());
-            }
+            carry_over_password(&url, &mut next);
             url = next;
         }
         Err(download_error(
@@ -170,6 +162,24 @@ impl Downloader {
             Some(why) if url.scheme() == "https" => Err(download_error(url, why)),
             _ => Ok(client),
         }
+    }
+}
+
+/// `None` if the response is final. That includes a redirect without a usable target.
+fn find_redirect_target(url: &Url, response: &Response) -> Option<Url> {
+    if !response.status().is_redirection() {
+        return None;
+    }
+    let location = response.headers().get(LOCATION)?.to_str().ok()?;
+    url.join(location).ok()
+}
+
+/// A password in the URL follows redirects only within the same server.
+fn carry_over_password(url: &Url, next: &mut Url) {
+    if next.origin() == url.origin() && next.username().is_empty() {
+        // These fail only for a URL without a host.
+        let _ = next.set_username(url.username());
+        let _ = next.set_password(url.password());
     }
 }
 

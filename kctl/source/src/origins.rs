@@ -38,6 +38,16 @@ pub(super) struct Origins {
     pub others: Vec<RockOrigin>,
 }
 
+/// How closely an installed plugin is related to a rock, the closest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Relevance {
+    /// The command replaces this plugin.
+    Replaced,
+    /// The rock is named after it, as `kong-plugin-x` is after `x`.
+    Namesake,
+    Other,
+}
+
 impl Origins {
     /// Says which plugin the next rock replaces.
     pub fn set_target(&mut self, choice: &PluginChoice) {
@@ -53,14 +63,7 @@ impl Origins {
             return Ok(());
         }
 
-        // Instances of one rock may come from different servers. Prefer the plugin that is being
-        // replaced, then one that the rock is named after.
-        let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
-        plugins.sort_by_key(|plugin| {
-            let is_target = Some(&plugin.name) == self.target.as_ref();
-            let is_namesake = wanted.name.ends_with(&plugin.name);
-            std::cmp::Reverse((is_target, is_namesake))
-        });
+        let plugins = self.sort_by_relevance(wanted);
         let is_wanted = |origin: &&RockOrigin| wanted.matches_name(&origin.rock);
         for plugin in &plugins {
             if let Some(origin) = plugin.origin.as_ref().filter(is_wanted) {
@@ -76,6 +79,22 @@ impl Origins {
         origins
             .find(is_wanted)
             .map_or(Ok(()), |origin| servers.pin_to_origin(origin))
+    }
+
+    /// The installed plugins, in the order in which their origins count. The order matters because
+    /// instances of one rock may come from different servers.
+    fn sort_by_relevance(&self, wanted: &Requirement) -> Vec<&PluginView> {
+        let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
+        plugins.sort_by_key(|plugin| {
+            if Some(&plugin.name) == self.target.as_ref() {
+                Relevance::Replaced
+            } else if wanted.name.ends_with(&plugin.name) {
+                Relevance::Namesake
+            } else {
+                Relevance::Other
+            }
+        });
+        plugins
     }
 
     /// Makes `servers` take the libraries of the `replaced` plugins from their origins.

@@ -56,7 +56,10 @@ impl Reference {
         if has_ending || may_exist {
             return Ok(Self::Path(path));
         }
-        Ok(Self::rock(text)?.map_or(Self::Path(path), Self::Rock))
+        match Self::rock(text)? {
+            Some(rock) => Ok(Self::Rock(rock)),
+            None => Ok(Self::Path(path)),
+        }
     }
 
     /// Reads the words of a command, in which a version may follow a name. `parse_word` reads any
@@ -90,15 +93,13 @@ impl Reference {
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn rock(text: &str) -> Result<Option<Requirement>, Fault> {
-        let (name, version) = text
-            .split_once('@')
-            .map_or((text, None), |(name, version)| (name, Some(version)));
-        if !is_full_name(name) || version.is_some_and(|version| version.contains('/')) {
+        let Some((name, version)) = text.split_once('@') else {
+            return Ok(is_full_name(text).then(|| Requirement::any(text)));
+        };
+        // `x@1/y` is a path.
+        if !is_full_name(name) || version.contains('/') {
             return Ok(None);
         }
-        let Some(version) = version else {
-            return Ok(Some(Requirement::any(name)));
-        };
         let parsed = RockVersion::parse(version).ok_or_else(|| {
             Fault::new(
                 Code::VERSION_INVALID,

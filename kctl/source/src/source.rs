@@ -129,20 +129,10 @@ impl Source {
             loaded.package =
                 add_dependencies(loaded.package, &self.dependencies, options, self.host.lua())?;
         }
-        if options.server_args.is_some() && loaded.package.runtime().is_lua() {
-            let message = format!(
-                "{} is written in Lua, and has no server",
-                loaded.package.plugin
-            );
-            return Err(
-                Fault::new(Code::DECLARATION_INVALID, message).hint("leave --server-args out")
-            );
-        }
+        ensure_server_args_apply(&loaded, options)?;
         // Each C module needs a small Lua module that loads it. Add none to a rock that kctl may
         // have packed, because that rock must give the same release again.
-        let is_packed_rock =
-            self.dependencies.is_empty() && self.path.to_string_lossy().ends_with(".all.rock");
-        if !is_packed_rock {
+        if !self.may_be_packed_by_kctl() {
             loaded.package = native::add_loaders(loaded.package)?;
         }
         loaded.package = loaded.package.with_nginx(&self.options.nginx)?;
@@ -150,11 +140,18 @@ impl Source {
         Ok(loaded)
     }
 
+    /// Whether the source has the file name of the rocks that kctl writes, and nothing is added.
+    fn may_be_packed_by_kctl(&self) -> bool {
+        self.dependencies.is_empty() && self.path.to_string_lossy().ends_with(".all.rock")
+    }
+
     /// The names of the plugins, after [`Self::pack`] has failed with `MULTIPLE_PLUGINS`.
     pub fn list_plugins(&self, options: &LoadOptions) -> Result<Vec<String>, Fault> {
         let sources = match self.read(options) {
             Err(e) if self.may_build(&e) => {
-                build::build_and_read(&self.path, options, self.host.lua())?.0
+                let (sources, _rock_version) =
+                    build::build_and_read(&self.path, options, self.host.lua())?;
+                sources
             }
             Err(error) if self.may_be_go(&error) => {
                 return Ok(Vec::from_iter(go::list_plugins(&self.path)));
@@ -195,7 +192,7 @@ impl Source {
         } = options.clone();
         // A downloaded rock often has rockspecs of other versions, which `read_published` ignores.
         let is_plugin_rock = self.is_marked_as_plugin();
-        let read = if is_plugin_rock { read_published } else { read };
+        let read_files = if is_plugin_rock { read_published } else { read };
 
         let key = ReadKey {
             name,
@@ -207,7 +204,7 @@ impl Source {
         let mut cache = self.lua_cache.borrow_mut();
         cache
             .entry(key)
-            .or_insert_with(|| read(&self.path, options, self.host.lua()))
+            .or_insert_with(|| read_files(&self.path, options, self.host.lua()))
             .clone()
     }
 
@@ -272,4 +269,14 @@ impl Source {
         }
         error
     }
+}
+
+/// `--server-args` is only for a plugin in Go.
+fn ensure_server_args_apply(loaded: &LoadedPackage, options: &LoadOptions) -> Result<(), Fault> {
+    let package = &loaded.package;
+    if options.server_args.is_some() && package.runtime().is_lua() {
+        let message = format!("{} is written in Lua, and has no server", package.plugin);
+        return Err(Fault::new(Code::DECLARATION_INVALID, message).hint("leave --server-args out"));
+    }
+    Ok(())
 }

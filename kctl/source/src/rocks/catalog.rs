@@ -7,23 +7,25 @@
 //! A *rock* is a LuaRocks package, and its *rockspec* describes it. A *lock* lists exact versions
 //! with their digests. A *bundle* is an archive of rocks with their lock, and acts as a server.
 
+mod locked;
+mod rock;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_package::limits::{MAX_COMPRESSED, MAX_FILE_BYTES};
-use kctl_package::{Evaluator, RockContents, RockspecInfo, rockspec_of};
-use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion, split_name};
+use kctl_package::{Evaluator, RockContents, RockspecInfo};
+use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
 use tempfile::TempDir;
 
+use self::locked::{ensure_source_matches_lock, find_locked_digest, find_locked_version};
+pub use self::rock::{PublishedRock, Rock, describe, is_rockspec, origin, parse_requirements};
 use super::lock_file::LockFile;
 use super::rockspec::Rockspec;
-use super::server::{self, Server};
+use super::server::Server;
 use super::servers::{Offer, Servers};
-use crate::download::Failure;
 
 #[derive(Debug)]
 pub struct Catalog {
@@ -47,52 +49,6 @@ pub enum WantedBy<'a> {
     Command,
     /// A plugin needs the rock through this chain of dependencies.
     Dependencies(&'a str),
-}
-
-/// A downloaded rock.
-#[derive(Clone, Debug)]
-pub struct Rock {
-    /// Its name, version, server and digest, as a lock records them.
-    pub entry: LockedRock,
-    pub info: RockspecInfo,
-    /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was
-    /// made from.
-    pub server: Server,
-    /// A rock; or a rockspec, until [`Catalog::fetch_with_sources`] has fetched its sources.
-    pub path: PathBuf,
-}
-
-/// What a release takes from the rock that it is packed from.
-#[derive(Clone, Debug, Default)]
-pub struct PublishedRock {
-    /// `None` for a development version, which does not identify the contents.
-    pub version: Option<String>,
-    pub origin: Option<RockOrigin>,
-}
-
-impl Rock {
-    /// # Errors
-    /// `ROCKSPEC_INVALID`.
-    pub fn requirements(&self) -> Result<Vec<Requirement>, Fault> {
-        parse_requirements(&self.entry.file, &self.info.dependencies)
-    }
-
-    pub fn label(&self) -> String {
-        format!("{} {}", self.entry.full_name(), self.entry.version)
-    }
-
-    pub fn published(&self) -> PublishedRock {
-        let version = &self.entry.version;
-        PublishedRock {
-            version: (!version.is_development()).then(|| version.release().to_owned()),
-            origin: Some(origin(&self.entry)),
-        }
-    }
-
-    /// Reads the modules of a complete rock.
-    pub fn contents(&self, lua: &dyn Evaluator) -> Result<RockContents, Fault> {
-        RockContents::read(&self.path, lua).map_err(|e| prefix_with_file(&self.entry.file, e))
-    }
 }
 
 impl Catalog {
@@ -133,15 +89,7 @@ impl Catalog {
     /// The versions of a rock, the preferred one first.
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
-            let Some(locked) = file.lock.rock(&wanted.name) else {
-                return Ok(Vec::new());
-            };
-            // The locks of kctl 0.2 name no namespaces, so an entry without one matches any
-            // `USER/NAME`. The check of the digest still rejects the rock of another user.
-            if locked.namespace.is_none() || wanted.matches_name(&locked.full_name()) {
-                return Ok(vec![locked.version.clone()]);
-            }
-            return Ok(Vec::new());
+            return Ok(Vec::from_iter(find_locked_version(file, wanted)));
         }
         let mut versions = Vec::new();
         for Offer { file, .. } in self.servers.find(wanted).await? {
@@ -170,108 +118,35 @@ impl Catalog {
                 .fetch_locked(name, &locked.clone(), &file.label.clone())
                 .await;
         }
+        self.fetch_unlocked(name, version).await
+    }
+
+    /// Downloads the preferred file of a version. If that needs a build or another processor, and
+    /// native code is allowed, this takes the same server's binary for this machine instead.
+    async fn fetch_unlocked(&mut self, name: &str, version: &RockVersion) -> Result<Rock, Fault> {
         let wanted = Requirement::exactly(name, version.clone());
         let any_offer = |_: &Offer| true;
         let (offer, bytes) = self.servers.download(&wanted, any_offer).await?;
         let first = offer.clone();
         let rock = self.add(name, offer, &bytes)?;
+        if !self.allows_native {
+            return Ok(rock);
+        }
 
-        // The same server may also have it compiled, for this machine's processor.
         let platform = format!("linux-{}", std::env::consts::ARCH);
         let is_for_other_processor =
             first.file.arch.starts_with("linux-") && first.file.arch != platform;
-        let is_binary = |offer: &Offer| offer.server == first.server && offer.file.arch == platform;
-        let wants_binary =
-            self.allows_native && (rock.info.needs_build.is_some() || is_for_other_processor);
+        let wants_binary = rock.info.needs_build.is_some() || is_for_other_processor;
         if !wants_binary {
             return Ok(rock);
         }
+        let is_binary = |offer: &Offer| offer.server == first.server && offer.file.arch == platform;
         match self.servers.download(&wanted, is_binary).await {
             Ok((offer, bytes)) => self.add(name, offer, &bytes),
             // The server has no such binary, so the first download stays.
             Err(fault) if fault.code == Code::ROCK_NOT_FOUND => Ok(rock),
             Err(fault) => Err(fault),
         }
-    }
-
-    /// Downloads a rock that the lock lists. `label` is the lock's name in messages.
-    ///
-    /// The digest identifies a locked rock, so any server may supply it after any failure of
-    /// another.
-    async fn fetch_locked(
-        &mut self,
-        name: &str,
-        locked: &LockedRock,
-        label: &str,
-    ) -> Result<Rock, Fault> {
-        let servers = self.list_servers_for_locked(name, locked);
-
-        let mut failures = Vec::<Failure>::new();
-        let mut digest_error = None::<Fault>;
-        // The lock may know two files: the server's, and the source rock that kctl made of it. Try
-        // each file on each server.
-        let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
-        for (file, server) in files
-            .iter()
-            .flat_map(|file| servers.iter().map(move |server| (file, server)))
-        {
-            let download = server
-                .fetch_file(&self.servers.http, &file.to_string(), MAX_COMPRESSED)
-                .await;
-            let bytes = match download {
-                Ok(bytes) => bytes,
-                Err(failure) => {
-                    failures.push(failure);
-                    continue;
-                }
-            };
-
-            let offer = Offer {
-                server: server.clone(),
-                file: file.clone(),
-            };
-            match self.add(name, offer, &bytes) {
-                Ok(rock) => {
-                    let host = self.servers.host;
-                    for failure in &failures {
-                        host.report_skipped(&failure.fault.message);
-                    }
-                    if digest_error.is_some() {
-                        host.report_skipped(&format!("a {file} that differs from {label}"));
-                    }
-                    return Ok(rock);
-                }
-                Err(fault) if fault.code == Code::SHA256_MISMATCH => {
-                    digest_error.get_or_insert(fault);
-                }
-                Err(fault) => return Err(fault),
-            }
-        }
-
-        // No server has supplied the rock. A wrong digest is reported before a failed download.
-        if let Some(fault) = digest_error {
-            return Err(fault);
-        }
-        match failures.into_iter().next() {
-            Some(Failure { fault, .. }) => Err(Fault {
-                message: format!("{}; {label} names this file", fault.message),
-                ..fault
-            }),
-            None => Err(Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")),
-        }
-    }
-
-    /// All servers with the namespace of a locked rock. The server that the lock names comes first.
-    fn list_servers_for_locked(&self, name: &str, locked: &LockedRock) -> Vec<Server> {
-        let (requested_namespace, _) = split_name(name);
-        let namespace = requested_namespace.or(locked.namespace.as_deref());
-        let mut servers: Vec<Server> = self
-            .servers
-            .all()
-            .map(|server| server.with_namespace(namespace))
-            .collect();
-        servers.sort_by_key(|server| server.label != locked.server);
-        servers
     }
 
     /// Checks a downloaded file against the lock and its own rockspec, and stores it as `wanted`.
@@ -283,45 +158,18 @@ impl Catalog {
     ) -> Result<Rock, Fault> {
         let name = file.to_string();
         let sha256 = Digest::of(bytes);
-        let mut recorded_server = server.label.clone();
-        if let Some(lock) = &self.lock {
-            let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
-            let expected = locked
-                .files()
-                .find(|(locked_file, _)| *locked_file == file)
-                .map_or(locked.sha256, |(_, digest)| digest);
-            lock.check(
-                &format!("the digest of {name} from {}", server.address()),
-                &sha256,
-                &expected,
-            )?;
-            // Later upgrades use the recorded server. So keep the lock's server if a bundle has
-            // supplied the file, or if the command still uses that server.
-            let uses_locked_server = self.servers.all().any(|named| named.label == locked.server);
-            if server.is_bundle() || uses_locked_server {
-                recorded_server.clone_from(&locked.server);
+        let recorded_server = match &self.lock {
+            Some(lock) => {
+                let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
+                let what = format!("the digest of {name} from {}", server.address());
+                lock.check(&what, &sha256, &find_locked_digest(locked, &file))?;
+                self.choose_server_to_record(&server, locked)
             }
-        }
+            None => server.label.clone(),
+        };
 
         let path = self.store(&name, bytes)?;
-        let mut info = describe(&path, self.lua())?;
-        if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {
-            let message = format!(
-                "{name} from {} contains {} {}",
-                server.label, info.name, info.version
-            );
-            return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
-                .hint("tell the publisher, or name another version"));
-        }
-        // `needs_build` holds the reason why kctl cannot pack the rock. If the rock is built
-        // already, its rockspec's reason no longer applies, and only native code is one.
-        if file.is_built() {
-            info.needs_build = RockContents::read(&path, self.lua())
-                .and_then(|contents| contents.ensure_only_lua())
-                .err()
-                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED && !self.allows_native);
-        }
-
+        let info = self.read_rockspec(&path, &file, &server)?;
         let entry = LockedRock {
             name: file.name.clone(),
             namespace: server.namespace.clone(),
@@ -341,6 +189,38 @@ impl Catalog {
         self.rocks
             .insert((wanted.to_owned(), file.version), rock.clone());
         Ok(rock)
+    }
+
+    /// Reads the rockspec of a download, which must have the name and version of its `file`.
+    fn read_rockspec(
+        &self,
+        path: &Path,
+        file: &RockFile,
+        server: &Server,
+    ) -> Result<RockspecInfo, Fault> {
+        let mut info = describe(path, self.lua())?;
+        if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {
+            let message = format!(
+                "{file} from {} contains {} {}",
+                server.label, info.name, info.version
+            );
+            return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
+                .hint("tell the publisher, or name another version"));
+        }
+        // `needs_build` holds the reason why kctl cannot pack the rock. If the rock is built
+        // already, its rockspec's reason no longer applies, and only native code is one.
+        if file.is_built() {
+            info.needs_build = self.find_forbidden_native_code(path);
+        }
+        Ok(info)
+    }
+
+    fn find_forbidden_native_code(&self, path: &Path) -> Option<Fault> {
+        let contents = RockContents::read(path, self.lua());
+        match contents.and_then(|contents| contents.ensure_only_lua()) {
+            Err(e) if e.code == Code::NATIVE_NOT_ALLOWED && !self.allows_native => Some(e),
+            _ => None,
+        }
     }
 
     /// Like [`Self::fetch`], but if the server has only a rockspec, this also downloads the sources
@@ -381,16 +261,7 @@ impl Catalog {
         if let Some((file, _)) = lock_entry {
             let locked_source = locked_source
                 .ok_or_else(|| file.mismatch_error(&format!("it has no source for {name}")))?;
-            if let Some(commit) = &source.commit
-                && let Some(expected) = locked_commit
-            {
-                file.check(&format!("the commit of {}", source.url), commit, &expected)?;
-            }
-            file.check(
-                &format!("the digest of {}", source.url),
-                &source.sha256,
-                &locked_source.sha256,
-            )?;
+            ensure_source_matches_lock(file, &source, locked_source)?;
         }
 
         rock.path = self.store(&format!("{}-{version}.src.rock", rock.entry.name), &bytes)?;
@@ -399,61 +270,6 @@ impl Catalog {
             .insert((name.to_owned(), version.clone()), rock.clone());
         Ok(rock)
     }
-
-    fn find_in_lock(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
-        self.lock
-            .as_ref()
-            .and_then(|file| Some((file, file.lock.rock(split_name(name).1)?)))
-    }
-}
-
-/// Where a rock came from, in the form that a release records.
-pub fn origin(rock: &LockedRock) -> RockOrigin {
-    RockOrigin {
-        rock: rock.full_name(),
-        version: rock.version.to_string(),
-        server: rock.server.clone(),
-    }
-}
-
-/// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.
-pub fn describe(path: &Path, lua: &dyn Evaluator) -> Result<RockspecInfo, Fault> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let found = if is_rockspec(path) {
-        Some((
-            name.to_string(),
-            server::read_local_file(path, MAX_FILE_BYTES)?,
-        ))
-    } else {
-        rockspec_of(path).map_err(|e| prefix_with_file(&name, e))?
-    };
-    let (file, text) = found.ok_or_else(|| {
-        Fault::new(Code::ROCKSPEC_INVALID, format!("{name} has no rockspec"))
-            .hint("`kctl plugin pack` and `luarocks pack` write rocks")
-    })?;
-    RockspecInfo::read(&file, &text, lua)
-}
-
-/// Parses the dependencies of the rockspec of `owner`.
-///
-/// # Errors
-/// `ROCKSPEC_INVALID`.
-pub fn parse_requirements(owner: &str, dependencies: &[String]) -> Result<Vec<Requirement>, Fault> {
-    let parse = |text: &String| {
-        Requirement::parse(text).ok_or_else(|| {
-            Fault::new(
-                Code::ROCKSPEC_INVALID,
-                format!("{owner}: LuaRocks cannot read the dependency {text:?}"),
-            )
-            .hint("write NAME, or NAME with constraints such as `>= 1.2, < 2` or `~> 1.2`")
-        })
-    };
-    dependencies.iter().map(parse).collect()
-}
-
-pub fn is_rockspec(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|extension| extension == "rockspec")
 }
 
 /// The error for a rock that kctl cannot pack without building it. `obstacle` says why.
@@ -487,13 +303,6 @@ fn needs_build_error(rock: &Rock, wanted_by: WantedBy<'_>, obstacle: &Fault) -> 
         format!("{chain} needs a build: {}", obstacle.message),
     )
     .hint(hint)
-}
-
-fn prefix_with_file(file: &str, error: Fault) -> Fault {
-    Fault {
-        message: format!("{file}: {}", error.message),
-        ..error
-    }
 }
 
 fn write_error(error: std::io::Error) -> Fault {

@@ -33,22 +33,13 @@ impl Repository {
         let (scheme, rest) = SCHEMES
             .iter()
             .find_map(|(prefix, scheme)| Some((*scheme, url.strip_prefix(prefix)?)))?;
-        // In `git+ssh://git@host:user/repo`, no port follows the colon. That is scp's form of an
-        // address, which git accepts only without a scheme.
-        let after_colon = rest
-            .split('/')
-            .next()?
-            .rsplit_once(':')
-            .map(|(_, after)| after);
-        let is_scp_form =
-            scheme == "ssh://" && after_colon.is_some_and(|after| after.parse::<u16>().is_err());
-        Some(Self {
-            url: if is_scp_form {
-                rest.to_owned()
-            } else {
-                format!("{scheme}{rest}")
-            },
-        })
+        // git accepts scp's form of an address only without a scheme.
+        let url = if scheme == "ssh://" && is_scp_form(rest) {
+            rest.to_owned()
+        } else {
+            format!("{scheme}{rest}")
+        };
+        Some(Self { url })
     }
 
     pub fn is_local(&self) -> bool {
@@ -79,21 +70,8 @@ impl Repository {
         git(&["init", "--quiet"]).await?;
         git(&["remote", "add", "--", "origin", &self.url]).await?;
 
-        let reference = reference.unwrap_or("HEAD");
-        let fetch_shallow =
-            async |what| git(&["fetch", "--quiet", "--depth=1", "--", "origin", what]).await;
-        let has_locked_commit = match locked {
-            Some(commit) => fetch_shallow(commit).await.is_ok(),
-            None => false,
-        };
-        if !has_locked_commit && let Err(why) = fetch_shallow(reference).await {
-            // A server that only serves static files cannot do a shallow fetch. Fetch all then.
-            if !why.contains("shallow") {
-                return Err(why);
-            }
-            git(&["fetch", "--quiet", "--", "origin", reference]).await?;
-        }
-
+        self.fetch(folder.path(), reference.unwrap_or("HEAD"), locked)
+            .await?;
         git(&["checkout", "--quiet", "--detach", "FETCH_HEAD"]).await?;
         if folder.path().join(".gitmodules").exists()
             && let Err(why) =
@@ -102,19 +80,36 @@ impl Repository {
             host.report_skipped(&format!("the submodules of {}: {why}", self.redact_url()));
         }
 
-        let mut files = Files::new();
-        let mut bytes_left = MAX_COMPRESSED;
-        let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
-        collect_files(
-            &root,
-            &root,
-            self.directory_name(),
-            &mut files,
-            &mut bytes_left,
-        )
-        .map_err(|e| e.to_string())?;
-        files.sort();
+        let files =
+            read_checkout(folder.path(), self.directory_name()).map_err(|e| e.to_string())?;
         Ok((git(&["rev-parse", "HEAD"]).await?, files))
+    }
+
+    /// Fetches the `locked` commit, or else `reference`, as `FETCH_HEAD`.
+    async fn fetch(
+        &self,
+        directory: &Path,
+        reference: &str,
+        locked: Option<&str>,
+    ) -> Result<(), String> {
+        if let Some(commit) = locked
+            && self.fetch_shallow(directory, commit).await.is_ok()
+        {
+            return Ok(());
+        }
+        match self.fetch_shallow(directory, reference).await {
+            // A server that only serves static files cannot do a shallow fetch. Fetch all then.
+            Err(why) if why.contains("shallow") => {
+                let args = ["fetch", "--quiet", "--", "origin", reference];
+                self.git(directory, &args).await.map(drop)
+            }
+            result => result,
+        }
+    }
+
+    async fn fetch_shallow(&self, directory: &Path, revision: &str) -> Result<(), String> {
+        let args = ["fetch", "--quiet", "--depth=1", "--", "origin", revision];
+        self.git(directory, &args).await.map(drop)
     }
 
     /// The directory that `git clone` would create, which is where LuaRocks looks for the sources.
@@ -131,6 +126,26 @@ impl Repository {
 
     /// Runs git, and returns the first line of its output or of its error.
     async fn git(&self, directory: &Path, args: &[&str]) -> Result<String, String> {
+        let mut command = self.build_command(directory, args);
+        let output = tokio::time::timeout(download::TIMEOUT, command.output()).await;
+        let output = output
+            .map_err(|_| "git did not finish in time")?
+            .map_err(|e| format!("cannot run git: {e}"))?;
+        let first_line = |bytes| {
+            String::from_utf8_lossy(bytes)
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        if output.status.success() {
+            Ok(first_line(&output.stdout))
+        } else {
+            Err(first_line(&output.stderr))
+        }
+    }
+
+    fn build_command(&self, directory: &Path, args: &[&str]) -> Command {
         let mut command = Command::new("git");
         // The files must be the same on every machine, and no hook may run.
         command
@@ -164,24 +179,27 @@ impl Repository {
             .current_dir(directory)
             .stdin(Stdio::null())
             .kill_on_drop(true);
-
-        let output = tokio::time::timeout(download::TIMEOUT, command.output()).await;
-        let output = output
-            .map_err(|_| "git did not finish in time")?
-            .map_err(|e| format!("cannot run git: {e}"))?;
-        let first_line = |bytes| {
-            String::from_utf8_lossy(bytes)
-                .lines()
-                .next()
-                .unwrap_or_default()
-                .to_owned()
-        };
-        if output.status.success() {
-            Ok(first_line(&output.stdout))
-        } else {
-            Err(first_line(&output.stderr))
-        }
+        command
     }
+}
+
+/// Whether a path follows the host's colon, as in `git@host:user/repo`, and not a port.
+fn is_scp_form(address: &str) -> bool {
+    let before_slash = address.split('/').next().unwrap_or_default();
+    match before_slash.rsplit_once(':') {
+        Some((_, after_colon)) => after_colon.parse::<u16>().is_err(),
+        None => false,
+    }
+}
+
+/// The sorted files of a checkout, with paths that begin with `prefix`.
+fn read_checkout(directory: &Path, prefix: &str) -> std::io::Result<Files> {
+    let mut files = Files::new();
+    let mut bytes_left = MAX_COMPRESSED;
+    let root = directory.canonicalize()?;
+    collect_files(&root, &root, prefix, &mut files, &mut bytes_left)?;
+    files.sort();
+    Ok(files)
 }
 
 /// Adds the files below a directory, without dotfiles and links that leave `root`. `bytes_left`

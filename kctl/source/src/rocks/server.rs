@@ -165,8 +165,8 @@ impl Server {
         }
     }
 
-    /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has
-    /// all its rocks.
+    /// The path of a file, relative to the server. A bundle has all its rocks at the top, whatever
+    /// their namespace.
     fn relative_path(&self, name: &str) -> String {
         match &self.namespace {
             Some(user) if !self.is_bundle() => format!("manifests/{user}/{name}"),
@@ -186,16 +186,11 @@ impl Server {
                 Ok(manifest) => return Ok(manifest),
                 Err(failure) => failure,
             };
-            let was_refused_earlier = worst.kind != FailureKind::Missing;
-            match failure.kind {
-                // Report the earlier refusal, because the caller may skip a server that is only
-                // down.
-                FailureKind::Down if was_refused_earlier => {
-                    return Err(FailureKind::Refused.of(worst.fault));
-                }
-                FailureKind::Down => return Err(failure),
-                kind if kind > worst.kind => worst = failure,
-                _ => {}
+            if failure.kind == FailureKind::Down {
+                return Err(choose_failure_of_down_server(worst, failure));
+            }
+            if failure.kind > worst.kind {
+                worst = failure;
             }
         }
         Err(worst)
@@ -282,14 +277,17 @@ impl Server {
     /// Whether the failure only means that the file does not exist. After a 403 or a web page, this
     /// requests a file that certainly does not exist, to see whether the server answers alike.
     pub async fn is_missing_file(&self, http: &Downloader, failure: &Failure) -> bool {
-        if failure.kind != FailureKind::Unclear {
-            return failure.kind == FailureKind::Missing;
+        match failure.kind {
+            FailureKind::Missing => true,
+            FailureKind::Down | FailureKind::Refused => false,
+            FailureKind::Unclear => {
+                let probe = self
+                    .with_namespace(None)
+                    .fetch_file(http, NONEXISTENT_FILE, MAX_MANIFEST)
+                    .await;
+                probe.is_err_and(|failure| failure.kind == FailureKind::Unclear)
+            }
         }
-        let absent = self
-            .with_namespace(None)
-            .fetch_file(http, NONEXISTENT_FILE, MAX_MANIFEST)
-            .await;
-        absent.is_err_and(|absent| absent.kind == FailureKind::Unclear)
     }
 
     fn not_a_manifest_error(&self, http: &Downloader, name: &str, why: &str) -> Fault {
@@ -316,6 +314,17 @@ impl Server {
             }
         };
         Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.address())).hint(hint)
+    }
+}
+
+/// The failure to report for a server that is `down`, given the worst of its `earlier` answers.
+///
+/// The caller may skip a server that is down. It must not skip a server that has first withheld a
+/// manifest, for example with a 403, so such a server counts as `Refused`.
+fn choose_failure_of_down_server(earlier: Failure, down: Failure) -> Failure {
+    match earlier.kind {
+        FailureKind::Missing => down,
+        _ => FailureKind::Refused.of(earlier.fault),
     }
 }
 

@@ -1,0 +1,163 @@
+//! Collects the input of the dependency solver from a command's sources: the rocks (LuaRocks
+//! packages) that each plugin requires, and those that the command brings itself.
+//!
+//! Each plugin is a *root* for the solver. A source's `dependencies` are the paths of the libraries
+//! that follow it on the command line; what they require counts for the plugin too.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kctl_package::{LoadedPackage, rock};
+use kctl_rocks::{Provider, Requirement, RockVersion, Root};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use crate::rocks;
+use crate::{FetchedSources, Source};
+
+/// What the sources of a command need, and what they bring themselves.
+#[derive(Default)]
+pub(super) struct SolverInput {
+    /// One for each plugin.
+    pub roots: Vec<Root>,
+    /// The rocks that the command itself brings, by name.
+    pub command_rocks: Vec<(String, Provider)>,
+    /// The version that the command packs of each plugin, by the name that it will have in Kong.
+    pub version_by_plugin: BTreeMap<String, String>,
+    /// A source has Lua files beside its plugin, which may be copies of modules of Kong.
+    pub has_modules: bool,
+    /// The first dependency that cannot be read. It matters only if kctl resolves them.
+    pub parse_error: Option<Fault>,
+}
+
+/// What a plugin or library says about itself.
+struct Declaration {
+    /// Its name in messages.
+    label: String,
+    /// As a rockspec writes them, such as `lua-resty-http ~> 0.11`.
+    dependencies: Vec<String>,
+}
+
+impl FetchedSources {
+    /// Adds one plugin as a root: the dependencies of its rockspec and of the libraries beside it.
+    pub(super) fn add_root(&self, plugin: &Source, input: &mut SolverInput) {
+        let loaded = plugin
+            .load_options()
+            .and_then(|options| plugin.load(&options));
+        let needs_build = loaded
+            .as_ref()
+            .is_err_and(|error| error.code == Code::ROCKSPEC_BUILD_TYPE);
+        input.has_modules |= needs_build || !plugin.dependencies.is_empty();
+        let mut root = match loaded {
+            Ok(loaded) => input.add_package(plugin, loaded),
+            // The error is ignored here, because packing reports it.
+            Err(_) => Declaration {
+                label: plugin.path.display().to_string(),
+                dependencies: Vec::new(),
+            },
+        };
+
+        let reads_own_rockspec = self.reads_own_rockspec(plugin, needs_build);
+        if reads_own_rockspec && let Some(own) = self.add_command_rock(&plugin.path, input) {
+            root = own;
+        }
+        for library_path in &plugin.dependencies {
+            let Some(library) = self.add_command_rock(library_path, input) else {
+                continue;
+            };
+            // If the command names the plugin again as a library, the list starts over.
+            if reads_own_rockspec && *library_path == plugin.path {
+                root.dependencies.clear();
+            }
+            root.dependencies.extend(library.dependencies);
+        }
+
+        let mut requirements = input.parse_or_record_error(&root.label, &root.dependencies);
+        requirements.extend(self.list_named_libraries(plugin));
+        input.roots.push(Root {
+            label: root.label,
+            requirements,
+        });
+    }
+
+    /// Whether to take the dependencies straight from the source's rockspec. By default they come
+    /// from the loaded plugin, because a directory may have the rockspecs of other plugins too.
+    fn reads_own_rockspec(&self, plugin: &Source, needs_build: bool) -> bool {
+        if self.options.load.ignore_rockspec {
+            return false;
+        }
+        let is_rock = plugin
+            .path
+            .extension()
+            .is_some_and(|extension| extension == "rock");
+        is_rock || needs_build
+    }
+
+    /// Records that the command brings the rock at `path`, so that the solver need not find it.
+    /// Returns `None`, and records nothing, if it has no readable rockspec.
+    fn add_command_rock(&self, path: &Path, input: &mut SolverInput) -> Option<Declaration> {
+        let info = rocks::describe(path, self.catalog.lua()).ok()?;
+        let label = format!("{} {}", info.name, info.version);
+        let provider = Provider {
+            label: "the command".into(),
+            version: RockVersion::parse(&info.version),
+        };
+        // A downloaded rock may have a namespace, as in `USER/NAME`.
+        let full_name = match self.rocks.iter().find(|rock| rock.path == path) {
+            Some(downloaded) => downloaded.entry.full_name(),
+            None => info.name,
+        };
+        input.command_rocks.push((full_name, provider));
+        Some(Declaration {
+            label,
+            dependencies: info.dependencies,
+        })
+    }
+
+    /// The rocks that the command line names after this plugin, or after one of its files.
+    fn list_named_libraries(&self, plugin: &Source) -> Vec<Requirement> {
+        let belongs_to_plugin = |path: &Path| {
+            path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
+        };
+        self.libraries
+            .iter()
+            .filter(|library| library.owner.as_deref().is_some_and(belongs_to_plugin))
+            .map(|library| library.requirement.clone())
+            .collect()
+    }
+}
+
+impl SolverInput {
+    /// Parses the dependencies of the plugin `label`. Keeps an error for later, in `parse_error`.
+    fn parse_or_record_error(&mut self, label: &str, dependencies: &[String]) -> Vec<Requirement> {
+        match rocks::parse_requirements(label, dependencies) {
+            Ok(requirements) => requirements,
+            Err(fault) => {
+                self.parse_error.get_or_insert(fault);
+                Vec::new()
+            }
+        }
+    }
+
+    /// Records the release of a plugin, which also satisfies a dependency on its own rock.
+    fn add_package(&mut self, source: &Source, loaded: LoadedPackage) -> Declaration {
+        let package = loaded.package;
+        let label = format!("{} {}", package.plugin, package.version);
+        self.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
+        let provider = Provider {
+            label: label.clone(),
+            version: None,
+        };
+        self.command_rocks
+            .push((rock::name(&package.plugin), provider));
+
+        // `--as` installs the plugin as an instance, under another name.
+        let instance = source.options.choice.instance.clone();
+        let name = instance.unwrap_or(package.plugin.to_string());
+        self.version_by_plugin.insert(name, package.version);
+        Declaration {
+            label,
+            dependencies: loaded.dependencies,
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Adds the sources that a command names by a path or a URL.
+//!
+//! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A
+//! *bundle* is an archive of rocks with their lock, which lists exact versions and digests; it is
+//! unpacked, and becomes the command's only rocks server.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use kctl_package::limits::MAX_ARTIFACT;
+use kctl_package::{LoadOptions, RockspecInfo, sources_of};
+use kctl_rocks::{LockedDownload, Requirement, RockFile, bundle};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use reqwest::Url;
+
+use super::locks::{ensure_download_matches_lock, parse_lock};
+use super::{FetchError, FetchedSources, RockRole};
+use crate::rocks::{self, LockFile, Offer, PublishedRock, Server, WantedBy};
+use crate::{Source, download};
+
+impl FetchedSources {
+    /// Downloads a file, checks it against the lock, and adds it.
+    pub(super) async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
+        let redacted_url = download::redact_url(url);
+        self.servers().host.report_download(&redacted_url);
+        let answer = self
+            .catalog
+            .servers
+            .http
+            .fetch_file(url, MAX_ARTIFACT)
+            .await?;
+
+        let sha256 = Digest::of(&answer.body);
+        // A bundle's lock covers only the bundle's rocks, not the command's other downloads.
+        if let Some(file) = &self.catalog.lock
+            && !file.is_bundled
+        {
+            ensure_download_matches_lock(file, &redacted_url, sha256)?;
+        }
+        self.new_lock.downloads.push(LockedDownload {
+            url: redacted_url,
+            sha256,
+        });
+
+        // If the URL names no file, the last redirect may.
+        let name = download::file_name(url).or_else(|| download::file_name(&answer.url));
+        let path = self
+            .catalog
+            .store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
+        self.add_file(path, Some(Server::from_file_url(url))).await
+    }
+
+    /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
+    pub(super) async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
+        if let Some(wanted) = self.required_digest() {
+            download::check_file_digest(&path, wanted)?;
+        }
+
+        let mut source = self.new_source(path.clone());
+        source.is_download = server.is_some();
+        if self.is_rockspec_without_sources(&source) {
+            // The directory of a local rockspec acts as its server.
+            let server = server.unwrap_or_else(|| Server::directory(&path.with_file_name(".")));
+            return Ok(self.add_rockspec(&path, server).await?);
+        }
+        match read_bundle(&path)? {
+            Some(files) => self.add_bundle(&path, files).await?,
+            None => self.sources.push(source),
+        }
+        Ok(())
+    }
+
+    fn is_rockspec_without_sources(&self, source: &Source) -> bool {
+        if !rocks::is_rockspec(&source.path) {
+            return false;
+        }
+        // A download is a single file, so nothing is beside it.
+        source.is_download || self.lacks_sources(source)
+    }
+
+    /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that
+    /// is an error of packing.
+    fn lacks_sources(&self, source: &Source) -> bool {
+        let rockspec = &source.path;
+        let lua = self.catalog.lua();
+        let (Ok(info), Ok(sources_dir)) =
+            (rocks::describe(rockspec, lua), sources_of(rockspec, lua))
+        else {
+            return false;
+        };
+        // The rockspec's list of files decides nothing if it is ignored, or if a build runs first.
+        let will_build = info.needs_build.is_some() && self.options.allow_build;
+        if self.options.load.ignore_rockspec || will_build {
+            return false;
+        }
+        // Without a list of files, only packing can tell.
+        if info.files.is_empty() {
+            return source
+                .load(&LoadOptions::default())
+                .is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
+        }
+
+        !has_any_listed_file(&sources_dir, &info)
+    }
+
+    /// Fetches the sources that a rockspec names, and adds them as a rock.
+    async fn add_rockspec(&mut self, path: &Path, server: Server) -> Result<(), Fault> {
+        let info = rocks::describe(path, self.catalog.lua())?;
+        let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version))
+            .ok_or_else(|| {
+                Fault::new(
+                    Code::ROCKSPEC_INVALID,
+                    format!("{:?} is not the name of a rock", info.name),
+                )
+            })?;
+        let name = file.name.clone();
+        let version = file.version.clone();
+        self.catalog.add(
+            &name,
+            Offer { server, file },
+            &std::fs::read(path).map_err(io_error)?,
+        )?;
+
+        let rock = self
+            .catalog
+            .fetch_with_sources(&name, &version, WantedBy::Command)
+            .await?;
+        // The first source must be a plugin. If it has none, packing reports that.
+        let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
+        // `published` is what a plugin's release records about its rock. This rock was not found
+        // by its name on a rocks server, so the release records no server (`origin`).
+        let published = is_plugin.then(|| PublishedRock {
+            origin: None,
+            ..rock.published()
+        });
+        self.push_rock(rock, published);
+        Ok(())
+    }
+
+    /// Unpacks a bundle as the only rocks server, and adds the rocks that it was made for.
+    async fn add_bundle(
+        &mut self,
+        path: &Path,
+        mut files: bundle::Files,
+    ) -> Result<(), FetchError> {
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        if !self.is_adding_first_source() {
+            let message =
+                format!("{name} is a bundle, and has to be the first source of its command");
+            let hint = "install each bundle with a command of its own";
+            return Err(FetchError::Usage(
+                Fault::new(Code::SEVERAL_PLUGINS, message).hint(hint),
+            ));
+        }
+
+        let label = format!("the lock in {name}");
+        let lock = parse_lock(&label, Ok(files.remove(bundle::LOCK).unwrap_or_default()))?;
+        let requested: Vec<Requirement> = lock
+            .requested
+            .iter()
+            .map(|name| Requirement::any(name))
+            .collect();
+        let lock_file = LockFile {
+            label,
+            lock,
+            is_bundled: true,
+        };
+        if requested.is_empty() {
+            return Err(lock_file.mismatch_error("it names no plugin").into());
+        }
+
+        self.unpack_as_only_server(name, &files)?;
+        self.note_provided_rocks(&lock_file.lock);
+        // The file of `--lock` takes precedence over the bundle's own lock.
+        self.catalog.lock.get_or_insert(lock_file);
+
+        for wanted in requested {
+            self.add_rock(wanted, RockRole::PluginOrLibrary).await?;
+        }
+        Ok(self.begin_with_plugin().await?)
+    }
+
+    fn unpack_as_only_server(&mut self, name: String, files: &bundle::Files) -> Result<(), Fault> {
+        let directory = self.catalog.new_directory()?;
+        for (file, bytes) in files {
+            std::fs::write(directory.join(file), bytes).map_err(io_error)?;
+        }
+        self.catalog
+            .servers
+            .replace(vec![Server::bundle(name, directory)]);
+        Ok(())
+    }
+}
+
+/// `None` if the path is not a bundle, or cannot be opened; packing reports the latter.
+fn read_bundle(path: &Path) -> Result<Option<bundle::Files>, Fault> {
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let Ok(file) = File::open(path) else {
+        return Ok(None);
+    };
+    bundle::read(BufReader::new(file)).map_err(|e| {
+        let message = format!("the bundle {} is damaged: {e}", path.display());
+        Fault::new(Code::ARCHIVE_CORRUPT, message).hint("copy it again")
+    })
+}
+
+/// Whether one of the files that the rockspec lists exists below `sources_dir`.
+fn has_any_listed_file(sources_dir: &Path, info: &RockspecInfo) -> bool {
+    let has_listed_file = |base: &Path| info.files.iter().any(|file| base.join(file).exists());
+    if has_listed_file(sources_dir) {
+        return true;
+    }
+    // An unpacked source rock has its sources in a directory beside the rockspec.
+    let Ok(entries) = std::fs::read_dir(sources_dir) else {
+        return false;
+    };
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .any(|directory| may_hold_sources(&directory, info) && has_listed_file(&directory))
+}
+
+/// Whether a directory beside a rockspec may have its sources. Other projects may be there too, so
+/// for remote sources its name must resemble a part of their URL, `source.dir` or the rock's name.
+fn may_hold_sources(directory: &Path, info: &RockspecInfo) -> bool {
+    let url = &info.source.url;
+    if !url.contains("://") || url.starts_with("file://") {
+        return true;
+    }
+
+    let name = directory
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase();
+    [Some(url), info.source.dir.as_ref(), Some(&info.name)]
+        .into_iter()
+        .flatten()
+        .flat_map(|text| text.split('/'))
+        .map(|word| word.trim_end_matches(".git").to_lowercase())
+        .any(|word| {
+            // `acl` also matches the archive `acl.tar.gz`, and `acl-1.0` the name `acl`.
+            word == name
+                || word.starts_with(&format!("{name}."))
+                || name.starts_with(&format!("{word}-"))
+        })
+}
+
+fn io_error(error: std::io::Error) -> Fault {
+    Fault::new(Code::IO, error.to_string())
+}

@@ -1,0 +1,129 @@
+//! Reads the lock of a command before its downloads, and builds the new one after them.
+//!
+//! A *lock* lists exact rocks with their digests and servers. Its `requested` rocks are those that
+//! the command named; the others are their dependencies.
+
+use std::path::Path;
+
+use kctl_rocks::Lock;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+
+use super::FetchedSources;
+use crate::rocks::{self, LockFile, Server};
+use crate::{PluginChoice, Reference};
+
+impl FetchedSources {
+    /// Reads the file of `--lock`, if it exists. An upgrade renews that lock, and any other command
+    /// follows it.
+    pub(super) fn use_existing_lock(
+        &mut self,
+        references: &[(Reference, Vec<PluginChoice>)],
+    ) -> Result<(), Fault> {
+        let Some(file) = read_lock_file(self.lock_path.as_deref())? else {
+            return Ok(());
+        };
+        self.note_provided_rocks(&file.lock);
+        if !self.options.renews_lock {
+            return self.follow_lock(file);
+        }
+        ensure_command_covers_lock(references, &file)?;
+        self.keep_origins_of(&file.lock);
+        Ok(())
+    }
+
+    /// Copies the lock's *provided* rocks to the new lock. These are the rocks that the nodes have
+    /// already.
+    pub(super) fn note_provided_rocks(&mut self, lock: &Lock) {
+        self.new_lock.provided.extend(lock.provided.iter().cloned());
+    }
+
+    /// Remembers the servers of the lock's rocks, for an upgrade that chooses new versions.
+    fn keep_origins_of(&mut self, lock: &Lock) {
+        self.origins
+            .others
+            .extend(lock.rocks.iter().map(rocks::origin));
+    }
+
+    /// Lets the lock decide the version of every rock. Its file is then not written again.
+    fn follow_lock(&mut self, file: LockFile) -> Result<(), Fault> {
+        let locked_rocks = &file.lock.rocks;
+        // Unless the user chose servers, use those that the lock was made with.
+        if !self.catalog.servers.is_chosen_by_user() && !locked_rocks.is_empty() {
+            let current_dir = Path::new("");
+            let servers = locked_rocks
+                .iter()
+                .map(|rock| Server::parse(&rock.server, current_dir))
+                .collect::<Result<Vec<_>, Fault>>()?;
+            self.catalog.servers.replace(servers);
+        }
+        self.catalog.lock = Some(file);
+        self.lock_path = None;
+        Ok(())
+    }
+
+    /// The lock of all that was fetched.
+    pub fn lock(&self) -> Lock {
+        let mut lock = self.new_lock.clone();
+        lock.rocks = self.rocks.iter().map(|rock| rock.entry.clone()).collect();
+        lock.rocks.sort_by(|a, b| a.name.cmp(&b.name));
+        // A named library is not fetched if the nodes have it, and the lock then leaves it out.
+        lock.requested
+            .retain(|name| self.rocks.iter().any(|rock| rock.entry.name == *name));
+        lock
+    }
+}
+
+/// Reads the file of `--lock`. Returns `None` without that option, or if the file is yet to be
+/// written.
+fn read_lock_file(path: Option<&Path>) -> Result<Option<LockFile>, Fault> {
+    let Some(path) = path.filter(|path| path.exists()) else {
+        return Ok(None);
+    };
+    let label = format!("the lock {}", path.display());
+    let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
+    Ok(Some(LockFile {
+        label,
+        lock,
+        is_bundled: false,
+    }))
+}
+
+pub(super) fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<Lock, Fault> {
+    bytes
+        .and_then(|bytes| Lock::parse(&String::from_utf8_lossy(&bytes)))
+        .map_err(|why| {
+            Fault::new(
+                Code::LOCK_MISMATCH,
+                format!("{label} cannot be read: {why}"),
+            )
+            .hint("restore it, or name a file that does not exist yet")
+        })
+}
+
+/// Fails unless the lock lists this URL with this digest.
+pub(super) fn ensure_download_matches_lock(file: &LockFile, url: &str, sha256: Digest) -> Result<(), Fault> {
+    let downloads = &file.lock.downloads;
+    let Some(locked) = downloads.iter().find(|download| download.url == url) else {
+        return Err(file.mismatch_error(&format!("it does not have {url}")));
+    };
+    file.check(&format!("the digest of {url}"), &sha256, &locked.sha256)
+}
+
+/// Fails unless the command names every rock that the lock was made for. The new lock would lose
+/// the others.
+fn ensure_command_covers_lock(
+    references: &[(Reference, Vec<PluginChoice>)],
+    file: &LockFile,
+) -> Result<(), Fault> {
+    for name in &file.lock.requested {
+        let is_named = references
+            .iter()
+            .any(|(reference, _)| matches!(reference, Reference::Rock(rock) if rock.name == *name));
+        if !is_named {
+            return Err(file.mismatch_error(&format!("its command also named {name}")));
+        }
+    }
+    Ok(())
+}

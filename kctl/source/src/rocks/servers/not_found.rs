@@ -1,0 +1,83 @@
+//! Words the error for a rock that no rocks server lists.
+//!
+//! A [`RouteWalk`] has the servers that kctl has read for the rock (`manifests`), those that have
+//! failed, and the failure that kept it from asking further servers (`blocking_error`).
+
+use kctl_rocks::{Manifest, Requirement, full_name};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use super::Servers;
+use super::route::RouteWalk;
+
+/// How many other versions an error suggests.
+const MAX_VERSIONS_SHOWN: usize = 8;
+
+impl Servers {
+    /// Says where kctl has looked and which server failed, and suggests other versions or names.
+    pub fn not_found(&self, wanted: &Requirement) -> Fault {
+        let walk = self.walk_route(wanted);
+        let (message, hint) = self.describe_missing_rock(wanted, &walk);
+
+        let with_cause = |fault: &Fault| {
+            Fault::new(
+                fault.code.clone(),
+                format!("{message}; and {}", fault.message),
+            )
+        };
+        let fault = match (&walk.blocking_error, walk.failures.first()) {
+            (Some(blocking_error), _) => {
+                with_cause(blocking_error).hint(blocking_error.hint.clone())
+            }
+            (None, Some((_, skipped))) => with_cause(&skipped.fault).hint(hint),
+            (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
+        };
+        self.mention_origin(wanted, fault)
+    }
+
+    /// Returns the message and the hint for a rock that the servers of `walk` do not list.
+    fn describe_missing_rock(
+        &self,
+        wanted: &Requirement,
+        walk: &RouteWalk<'_>,
+    ) -> (String, String) {
+        let name = wanted.full_name();
+        let rock = wanted
+            .version()
+            .map_or_else(|| name.clone(), |version| format!("{name} {version}"));
+        let addresses: Vec<String> = walk
+            .manifests
+            .iter()
+            .map(|(server, _)| server.address())
+            .collect();
+        let missing = format!("{rock} is not on {}", addresses.join(" or "));
+
+        let mut versions: Vec<String> = self
+            .offers(wanted)
+            .iter()
+            .map(|offer| offer.file.version.to_string())
+            .collect();
+        versions.dedup();
+        versions.truncate(MAX_VERSIONS_SHOWN);
+        let similar_names: Vec<String> =
+            Manifest::suggest_names(self.names(wanted).into_iter(), &wanted.name)
+                .into_iter()
+                .map(|name| full_name(wanted.namespace.as_deref(), name))
+                .collect();
+
+        match (&versions[..], &similar_names[..]) {
+            ([], []) => (
+                missing,
+                format!("kctl plugin search WORD; for a directory write ./{name}"),
+            ),
+            ([], similar_names) => (
+                missing,
+                format!("did you mean {}?", similar_names.join(" or ")),
+            ),
+            (versions, _) => (
+                format!("{missing}; there are {}", versions.join(", ")),
+                format!("name one of them, e.g. {name}@{}", versions[0]),
+            ),
+        }
+    }
+}

@@ -35,14 +35,16 @@ fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) 
         let path = child_path(path, name);
         if let Some(field) = record.fields.get(name) {
             dropped.extend(fit_value(field, value, &path));
-        } else if !record.aliases.contains_key(name) {
-            dropped.push(Dropped {
-                path,
-                value: value.take(),
-            });
-            return false;
+            return true;
         }
-        true
+        if record.aliases.contains_key(name) {
+            return true;
+        }
+        dropped.push(Dropped {
+            path,
+            value: value.take(),
+        });
+        false
     });
     dropped
 }
@@ -139,11 +141,12 @@ fn is_default_except_unknown_fields(field: &Field, value: &Value) -> bool {
 
 /// Whether `to` lacks a field of `from`.
 pub fn loses_fields(from: &Record, to: &Record) -> bool {
-    from.fields.iter().any(|(name, field)| {
-        to.fields
-            .get(name)
-            .is_none_or(|other| loses_inner_fields(field, other))
-    })
+    from.fields
+        .iter()
+        .any(|(name, field)| match to.fields.get(name) {
+            Some(counterpart) => loses_inner_fields(field, counterpart),
+            None => true,
+        })
 }
 
 fn loses_inner_fields(from: &Field, to: &Field) -> bool {
@@ -171,11 +174,13 @@ pub struct Loss {
 /// What a configuration for the schema `from` loses with the schema `to`.
 pub fn find_losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
     let secrets = Secrets::new(Some(from));
-    // Minimizing removes the defaults and canonicalizing adds them, so a loss that only the second
-    // form has is a default.
-    let non_default_losses = fit(to, &mut minimize(from, config));
+    // A lost value is a default if only the form with defaults has it.
+    let mut without_defaults = minimize(from, config);
+    let mut with_defaults = canonicalize(from, config);
+    let non_default_losses = fit(to, &mut without_defaults);
+
     let mut losses = Vec::new();
-    for Dropped { path, mut value } in fit(to, &mut canonicalize(from, config)) {
+    for Dropped { path, mut value } in fit(to, &mut with_defaults) {
         if value.is_null() {
             continue;
         }

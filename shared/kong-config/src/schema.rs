@@ -1,5 +1,11 @@
 //! What Kong's `GET /schemas/plugins/NAME` says about the configuration of a plugin.
 //!
+//! ```text
+//! {"fields": [{"consumer": {"eq": null}},
+//!             {"protocols": {"default": ["http", "https"]}},
+//!             {"config": {"type": "record", "fields": [{"port": {"type": "integer"}}]}}]}
+//! ```
+//!
 //! Unknown attributes are ignored, so the schemas of Kong 2.8 to 3.9 and of Kong Enterprise can be
 //! read. Facts about the answer: functions are missing from it; a default of `{}` can arrive as
 //! `[]`; Kong adds `len_min: 1` to a string field after it validated the first value.

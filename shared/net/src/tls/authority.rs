@@ -14,13 +14,14 @@
 //! The cross-signatures lead a client back to the authority that it trusts, its *anchor*. The
 //! self-signed A, B and C are for clients that know only their anchor's hash, from a token.
 
+mod restrictions;
+
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use kctl_shared::certificate::{Holder, Subject, Validity};
+use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -28,10 +29,10 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use x509_parser::certificate::X509Certificate;
 
 use super::signer::Signer;
-use super::{invalid, parse, parse_pem, validity, verify};
+use super::{invalid, parse, parse_pem, verify};
+use restrictions::{check_can_cross_sign, check_usable, has_name_constraints};
 
 /// How long the certificate of a member or an agent is valid. It is renewed after half of that
 /// time.
@@ -96,7 +97,7 @@ impl Authority {
 
         let cross = match predecessor {
             Some(predecessor) => {
-                predecessor.check_can_cross_sign()?;
+                check_can_cross_sign(&predecessor.certificate, MAX_PREDECESSORS)?;
                 let cross_signature = predecessor.signer()?.certify(params, &key)?;
                 cross_signature + &predecessor.chain_for_successor()
             }
@@ -117,8 +118,10 @@ impl Authority {
             .split_inclusive("-----END CERTIFICATE-----\n")
             .collect();
 
-        // Each rotation adds a cross-signature at the front and a self-signed certificate at the
-        // back. So each predecessor has two entries, and those of the oldest are in the middle.
+        // Each predecessor has two entries, and those of the oldest, here A, are in the middle:
+        //
+        //     before: E by D, D by C, C by B, B by A, A, B, C, D
+        //     after:  E by D, D by C, C by B,            B, C, D
         if certificates.len() >= 2 * MAX_PREDECESSORS {
             // Leave room for this authority, which becomes a predecessor too.
             let kept_at_each_end = MAX_PREDECESSORS - 1;
@@ -178,29 +181,6 @@ impl Authority {
                  with --force",
             )
         })
-    }
-
-    /// Checks that no certificate from this authority up to its root restricts the authorities
-    /// that the cluster would put below it.
-    fn check_can_cross_sign(&self) -> Result<(), Fault> {
-        for (depth, certificate) in parse_pem(&self.certificate)?.iter().enumerate() {
-            let certificate = parse(certificate)?;
-            // `depth` authorities are below this certificate already, and each rotation adds one.
-            let needed_path_length = depth + MAX_PREDECESSORS;
-            let Some(limit) = describe_restriction(&certificate, needed_path_length) else {
-                continue;
-            };
-
-            let message = format!(
-                "{} has {limit}, so clients would reject its successors",
-                certificate.subject()
-            );
-            return Err(invalid(message).hint(
-                "bring your next authority: kctl cluster ca rotate --ca-file FILE --ca-key-file \
-                 FILE",
-            ));
-        }
-        Ok(())
     }
 
     fn signer(&self) -> Result<Signer, Fault> {
@@ -302,54 +282,8 @@ fn normalize_pem(pem: &str) -> String {
     format!("{}\n", pem.replace('\r', "").trim())
 }
 
-/// Names the restriction, if any, that forbids `needed_path_length` authorities of the cluster
-/// below this certificate.
-fn describe_restriction(
-    certificate: &X509Certificate<'_>,
-    needed_path_length: usize,
-) -> Option<String> {
-    if let Some(length) = max_path_length(certificate)
-        && (length as usize) < needed_path_length
-    {
-        return Some(format!("a path length of {length}"));
-    }
-    has_name_constraints(certificate).then(|| "name constraints".to_owned())
-}
-
-/// How many authorities a chain may have below this certificate; `None` without a limit.
-fn max_path_length(certificate: &X509Certificate<'_>) -> Option<u32> {
-    let constraints = certificate.basic_constraints().ok().flatten()?;
-    constraints.value.path_len_constraint
-}
-
-fn has_name_constraints(certificate: &X509Certificate<'_>) -> bool {
-    matches!(certificate.name_constraints(), Ok(Some(_)))
-}
-
 fn no_certificate() -> Fault {
     invalid("the authority's file has no certificate")
-}
-
-/// Checks what rustls does not check of a trusted authority, but browsers and OpenSSL do.
-fn check_usable(certificate: &CertificateDer<'_>) -> Result<(), Fault> {
-    let certificate = parse(certificate)?;
-    let Validity { from, until } = validity::of(&certificate);
-    let now = Timestamp::now();
-    let usage = certificate.key_usage().ok().flatten();
-    let purposes = certificate.extended_key_usage().ok().flatten();
-
-    let problem = if !certificate.is_ca() {
-        "is not a certificate authority".to_owned()
-    } else if !(from..until).contains(&now) {
-        format!("is valid from {from} until {until}, but the clock here says {now}")
-    } else if usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
-        "lacks the key usage keyCertSign".to_owned()
-    } else if purposes.is_some_and(|p| !(p.value.server_auth && p.value.client_auth)) {
-        "has an extended key usage without both serverAuth and clientAuth".to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(invalid(format!("{} {problem}", certificate.subject())).hint("use another authority"))
 }
 
 /// A new key, as PEM, and the request for its certificate. The key stays on this machine.

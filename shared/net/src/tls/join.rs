@@ -75,8 +75,26 @@ pub async fn request_certificate(
         nonce,
     };
 
-    // Ask the members in turn, but go straight to the leader when a follower names it.
-    let mut members = token.members.iter().cycle();
+    let certificate = ask_until_issued(&dialer, &token.members, subject, &request).await?;
+    Ok(Material {
+        chain: certificate.chain,
+        key,
+        trusted: certificate.trusted,
+        members: token.members.clone(),
+        // Use TLS even for addresses that begin with `http://`.
+        always: true,
+        ..Material::default()
+    })
+}
+
+/// Asks the members in turn, but goes straight to the leader when a follower names it.
+async fn ask_until_issued(
+    dialer: &Dialer,
+    member_urls: &[String],
+    subject: &Subject,
+    request: &CertifyRequest,
+) -> Result<Certificate, Fault> {
+    let mut members = member_urls.iter().cycle();
     let mut leader = None;
     let mut logged_failures = std::collections::BTreeSet::new();
     loop {
@@ -89,19 +107,10 @@ pub async fn request_certificate(
             .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
 
-        let failure = match ask_member(&dialer, &url, request.clone()).await {
-            Ok(response) => {
+        let failure = match ask_member(dialer, &url, request.clone()).await {
+            Ok(certificate) => {
                 tracing::info!(%url, %subject, "the control plane issued a certificate");
-                let members = token.members.clone();
-                return Ok(Material {
-                    chain: response.chain,
-                    key,
-                    trusted: response.trusted,
-                    members,
-                    // Use TLS even for addresses that begin with `http://`.
-                    always: true,
-                    ..Material::default()
-                });
+                return Ok(certificate);
             }
             Err(failure) => failure,
         };

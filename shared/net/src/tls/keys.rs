@@ -7,27 +7,21 @@
 //! authorities, and `pins`: the fingerprints of further trusted authorities. A *member* is a server
 //! of the control plane.
 
+mod loaded;
+
+use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::{fmt, io};
 
 use kctl_shared::certificate::{CertificateReport, Holder, Validity};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::pki_types::ServerName;
 
 use super::refusal::{explain_client_alert, explain_rejection, with_explanation};
-use super::{
-    Alpn, CertificateStatus, Material, fingerprint, invalid, parse, parse_holder, parse_pem,
-    provider, validity, verify,
-};
+use super::{Alpn, CertificateStatus, Material, fingerprint, parse_holder, parse_pem};
 use crate::connection::Io;
+use loaded::LoadedKeys;
 
 /// The certificates that a process shows and trusts. Clones share them.
 #[derive(Clone, Debug)]
@@ -35,114 +29,6 @@ pub struct Keys {
     loaded: Arc<RwLock<Arc<LoadedKeys>>>,
     /// Why the latest renewal failed.
     renewal_failure: Arc<RwLock<Option<String>>>,
-}
-
-/// A [`Material`] and everything that is derived from it.
-struct LoadedKeys {
-    material: Material,
-    client: ClientConfig,
-    /// Absent without a certificate.
-    server: Option<ServerConfig>,
-    /// Absent without trusted authorities.
-    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
-    /// The validity period of the process's certificate.
-    validity: Option<Validity>,
-    /// See [`Keys::authority_validity`].
-    authority: Option<Validity>,
-}
-
-/// Hides the key.
-impl fmt::Debug for LoadedKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LoadedKeys")
-    }
-}
-
-/// Restricts the key exchange of outgoing connections to X25519. Otherwise rustls picks P-384,
-/// which takes longer than the rest of connecting. Incoming connections may still use P-384.
-fn with_only_x25519(provider: &CryptoProvider) -> Arc<CryptoProvider> {
-    let mut provider = provider.clone();
-    provider
-        .kx_groups
-        .retain(|group| group.name() == rustls::NamedGroup::X25519);
-    Arc::new(provider)
-}
-
-impl LoadedKeys {
-    fn new(material: Material) -> Result<Self, Fault> {
-        let provider = Arc::new(provider());
-        let algorithms = provider.signature_verification_algorithms;
-
-        let mut roots = RootCertStore::empty();
-        for certificate in parse_pem(&material.trusted)? {
-            roots.add(certificate).map_err(invalid)?;
-        }
-        let roots = Arc::new(roots);
-
-        // The configuration for outgoing connections.
-        let verifier = verify::MemberVerifier {
-            roots: roots.clone(),
-            pins: material.pins.clone(),
-            algorithms,
-        };
-        let client = ClientConfig::builder_with_provider(with_only_x25519(&provider))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(invalid)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-
-        // A person's client has no certificate, and so cannot accept connections either.
-        if material.chain.is_empty() {
-            let client = client.with_no_client_auth();
-            return Ok(Self {
-                material,
-                client,
-                server: None,
-                client_verifier: None,
-                validity: None,
-                authority: None,
-            });
-        }
-
-        let chain = parse_pem(&material.chain)?;
-        let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
-        let client = client
-            .with_client_auth_cert(chain.clone(), key()?)
-            .map_err(invalid)?;
-
-        // The configuration for incoming connections. The handshake only checks that a client owns
-        // its key; `client_verifier` checks the certificate afterwards.
-        let verifier = verify::KeyOwnershipVerifier {
-            hints: roots.subjects(),
-            algorithms,
-        };
-        // Some proxies and health checks speak only TLS 1.2.
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(invalid)?
-            .with_client_cert_verifier(Arc::new(verifier))
-            .with_single_cert(chain.clone(), key()?)
-            .map_err(invalid)?;
-        // Agents open several connections. A TLS session ticket halves the work of the later
-        // handshakes, and needs no state on the member.
-        server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
-
-        // Building fails without trusted authorities, which is allowed.
-        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
-            .build()
-            .ok();
-        let own_certificate = chain.first().map(parse).transpose()?;
-        let validity = own_certificate.as_ref().map(validity::of);
-        let authority = validity::of_authorities(&chain, &parse_pem(&material.trusted)?);
-        Ok(Self {
-            material,
-            client,
-            server: Some(server),
-            client_verifier,
-            validity,
-            authority,
-        })
-    }
 }
 
 impl Keys {
@@ -213,7 +99,7 @@ impl Keys {
     /// The validity period of the authority that expires first, among those above this process's
     /// certificate.
     pub fn authority_validity(&self) -> Option<Validity> {
-        self.loaded().authority
+        self.loaded().authority_validity
     }
 
     /// Whom this process's certificate identifies.

@@ -4,6 +4,8 @@
 //! which breaks names such as `DC=example, DC=com`. So rustls reads the key, and the name is copied
 //! byte for byte.
 
+use std::sync::Arc;
+
 use kctl_shared::fault::Fault;
 use rcgen::{
     CertificateParams, Issuer, KeyIdMethod, PublicKeyData, SignatureAlgorithm, SigningKey,
@@ -48,28 +50,12 @@ pub(super) struct Signer {
 impl Signer {
     /// Loads an authority's private `key` from PEM, and checks that it belongs to `certificate`.
     pub(super) fn new(certificate: &CertificateDer<'_>, key: &str) -> Result<Self, Fault> {
-        if key.contains("ENCRYPTED") {
-            return Err(invalid("the authority's key has a password")
-                .hint("write it without one: openssl pkey -in KEY -out PLAIN-KEY"));
-        }
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| {
-            invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1")
-        })?;
-        let unsupported = || {
-            invalid(
-                "the authority's key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519",
-            )
-        };
-        let key = provider()
-            .key_provider
-            .load_private_key(key)
-            .map_err(|_| unsupported())?;
-
+        let key = load_private_key(key)?;
         let certificate = parse(certificate)?;
-        if key
+        let belongs_to_certificate = key
             .public_key()
-            .is_none_or(|own| own.as_ref() != certificate.public_key().raw)
-        {
+            .is_some_and(|public_key| public_key.as_ref() == certificate.public_key().raw);
+        if !belongs_to_certificate {
             return Err(invalid(
                 "the key does not belong to the first certificate of the authority",
             ));
@@ -78,7 +64,7 @@ impl Signer {
         let (key, algorithm) = ALGORITHMS
             .into_iter()
             .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)))
-            .ok_or_else(unsupported)?;
+            .ok_or_else(unsupported_key)?;
         let key_id = certificate.iter_extensions().find_map(|extension| {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
@@ -127,6 +113,24 @@ impl Signer {
             pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
         ))
     }
+}
+
+fn load_private_key(key: &str) -> Result<Arc<dyn rustls::sign::SigningKey>, Fault> {
+    if key.contains("ENCRYPTED") {
+        return Err(invalid("the authority's key has a password")
+            .hint("write it without one: openssl pkey -in KEY -out PLAIN-KEY"));
+    }
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| {
+        invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1")
+    })?;
+    provider()
+        .key_provider
+        .load_private_key(key)
+        .map_err(|_| unsupported_key())
+}
+
+fn unsupported_key() -> Fault {
+    invalid("the authority's key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
 }
 
 fn split_der_sequence(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Fault> {

@@ -1,5 +1,11 @@
 //! Reads Lua files that only assign nested tables, such as the manifests of LuaRocks. It keeps no
 //! tokens in memory: the manifest of the public server is too large even for LuaJIT.
+//!
+//! ```text
+//! repository = { jwt = { ["1.0-1"] = { { arch = "src" } } } }
+//! ```
+//!
+//! This has one string value, `src`, with the keys `["repository", "jwt", "1.0-1", "", "arch"]`.
 
 /// A server's manifest has four levels; that of a tree has a few more.
 const MAX_DEPTH: usize = 16;
@@ -19,9 +25,10 @@ pub fn visit_strings(
         keys: Vec::new(),
         visit,
     };
-    reader
-        .read_assignments()
-        .ok_or_else(|| text[..text.len() - reader.rest.len()].matches('\n').count() + 1)
+    reader.read_assignments().ok_or_else(|| {
+        let before_error = &text[..text.len() - reader.rest.len()];
+        before_error.matches('\n').count() + 1
+    })
 }
 
 /// A recursive-descent parser. Its methods return `None` at a syntax error, and leave `rest` there.
@@ -69,7 +76,8 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
                 ""
             });
             self.read_value(key)?;
-            if !self.eat(b',') && !self.eat(b';') && self.peek()? != b'}' {
+            let has_separator = self.eat(b',') || self.eat(b';');
+            if !has_separator && self.peek()? != b'}' {
                 return None;
             }
         }
@@ -89,7 +97,7 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
 
     /// Reads a name or a number.
     fn read_word(&mut self) -> Option<&'a str> {
-        self.peek()?;
+        self.skip_blanks_and_comments();
         let end = self
             .rest
             .bytes()
@@ -126,10 +134,15 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
 
     /// The next byte after blanks and comments.
     fn peek(&mut self) -> Option<u8> {
+        self.skip_blanks_and_comments();
+        self.rest.bytes().next()
+    }
+
+    fn skip_blanks_and_comments(&mut self) {
         loop {
             self.rest = self.rest.trim_ascii_start();
             if !self.rest.starts_with("--") {
-                return self.rest.bytes().next();
+                return;
             }
             self.rest = self.rest.split_once('\n').map_or("", |(_, rest)| rest);
         }

@@ -4,11 +4,16 @@
 //! one loop over the nodes can evaluate them, without recursion. `local a = "x" f(a)` becomes:
 //!
 //! ```text
-//! 0 Result    2 Local a             4 Global f                 6 Call of 4 with 5
-//! 1 Text x    3 Assignment 2 = 1    5 LocalUse of 2, set by 3
+//! 0 Result
+//! 1 Text("x")
+//! 2 Local { name: "a" }
+//! 3 Assignment { target: 2, value: 1 }
+//! 4 Global { name: "f" }
+//! 5 LocalUse { local: 2, assignment: 3 }
+//! 6 Call { function: 4, arguments: [5] }
 //! ```
 
-use std::iter::successors;
+use std::iter::from_fn;
 use std::ops::Range;
 
 /// An index into [`Program::nodes`].
@@ -217,11 +222,14 @@ impl<'a> Program<'a> {
 
     /// The variables that are visible from `scope`, innermost first.
     pub fn list_locals(&self, scope: Option<NodeId>) -> impl Iterator<Item = (NodeId, &'a str)> {
-        let describe = move |node: Option<NodeId>| match *self.kind(node?) {
-            Kind::Local { name, outer } => Some((node?, name, outer)),
-            _ => None,
-        };
-        successors(describe(scope), move |(_, _, outer)| describe(*outer))
-            .map(|(node, name, _)| (node, name))
+        let mut next = scope;
+        from_fn(move || {
+            let local = next?;
+            let Kind::Local { name, outer } = *self.kind(local) else {
+                return None;
+            };
+            next = outer;
+            Some((local, name))
+        })
     }
 }

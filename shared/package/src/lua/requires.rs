@@ -44,15 +44,7 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
     calls.sort_by_key(|call| call.function);
 
     let protected_functions = find_protected_functions(program);
-    let mut starts_after_or = BTreeSet::new();
-    let mut starts_after_and = BTreeSet::new();
-    for node in &program.nodes {
-        match node.kind {
-            Kind::Either(_, right) => starts_after_or.insert(program.nodes[right].bytes.start),
-            Kind::Both(_, right) => starts_after_and.insert(program.nodes[right].bytes.start),
-            _ => continue,
-        };
-    }
+    let right_operands = RightOperands::find(program);
 
     let mut requires = Vec::new();
     for call in &calls {
@@ -66,9 +58,9 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
                 .map(|module| module.replace('/', ".")),
             line: name.line,
             // `a or require "b"` can go on without the module, too.
-            optional: is_protected || starts_after_or.contains(&name.bytes.start),
+            optional: is_protected || right_operands.of_or.contains(&name.bytes.start),
             is_protected,
-            conditional: name.context.is_in_if || starts_after_and.contains(&name.bytes.start),
+            conditional: name.context.is_in_if || right_operands.of_and.contains(&name.bytes.start),
             deferred: name.context.is_in_function,
         });
     }
@@ -76,6 +68,28 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
     requires
 }
 
+/// The byte offsets at which `b` begins in each `a or b` and `a and b`. Lua may skip that operand.
+#[derive(Default)]
+struct RightOperands {
+    of_or: BTreeSet<usize>,
+    of_and: BTreeSet<usize>,
+}
+
+impl RightOperands {
+    fn find(program: &Program<'_>) -> Self {
+        let mut operands = Self::default();
+        for node in &program.nodes {
+            match node.kind {
+                Kind::Either(_, right) => operands.of_or.insert(program.nodes[right].bytes.start),
+                Kind::Both(_, right) => operands.of_and.insert(program.nodes[right].bytes.start),
+                _ => continue,
+            };
+        }
+        operands
+    }
+}
+
+/// Recognizes `require(m)`, `pcall(require, m)` and `xpcall(require, handler, m)`.
 fn read_call(program: &Program<'_>, kind: &Kind<'_>) -> Option<RequireCall> {
     let Kind::Call {
         function: callee,
@@ -114,6 +128,7 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
         };
         match (program.last_name(*function), &arguments[..]) {
             (Some("pcall" | "xpcall"), &[protected, ..]) => {
+                // The argument is either a function literal or a variable that holds one.
                 functions.push(protected);
                 protected_variables.extend(program.variable(protected));
             }
@@ -121,7 +136,7 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
         }
     }
 
-    // `local function try() … end pcall(try)`
+    // In `local function try() … end pcall(try)`, `try` counts unless it is also called directly.
     let only_protected = &protected_variables - &called_variables;
     for node in &program.nodes {
         if let Kind::Assignment { target, value, .. } = node.kind
@@ -143,7 +158,23 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
 
 /// Makes a plain `require` optional if the file tries its module first.
 fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &mut [Require]) {
-    // Both hold indexes into `requires`.
+    let first_tries = find_first_tries(program, calls, requires);
+    for (index, require) in requires.iter_mut().enumerate() {
+        if let Some(module) = &require.module
+            && let Some(first_try) = first_tries.get(module)
+        {
+            // A function may run after a try that is further down in the file.
+            require.optional |= *first_try < index || require.deferred;
+        }
+    }
+}
+
+/// For each module that the file may try: the index in `requires` of the first such call.
+fn find_first_tries(
+    program: &Program<'_>,
+    calls: &[RequireCall],
+    requires: &[Require],
+) -> BTreeMap<String, usize> {
     let mut first_tries = BTreeMap::new();
     let mut first_computed_try = None;
     for (index, require) in requires.iter().enumerate() {
@@ -154,7 +185,9 @@ fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &m
             };
         }
     }
-    // A helper or a loop tries a computed name, which may be any other string of the file.
+
+    // In `for _, name in ipairs { "a", "b" } do pcall(require, name) end`, the name is computed. So
+    // every string of the file counts as tried, except the direct arguments of `require`.
     if let Some(index) = first_computed_try {
         let arguments = BTreeSet::from_iter(calls.iter().map(|call| call.module));
         let others = (0..program.nodes.len()).filter(|node| !arguments.contains(node));
@@ -162,13 +195,5 @@ fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &m
             first_tries.entry(text.to_owned()).or_insert(index);
         }
     }
-
-    for (index, require) in requires.iter_mut().enumerate() {
-        if let Some(module) = &require.module
-            && let Some(first_try) = first_tries.get(module)
-        {
-            // A function may run after a try that is further down in the file.
-            require.optional |= *first_try < index || require.deferred;
-        }
-    }
+    first_tries
 }

@@ -2,7 +2,9 @@
 //! and its use of risky functions and `ngx.shared`. Packing takes a plugin's name, version and
 //! extra modules from this; the linter uses the rest.
 //!
-//! A *constant* is a string that [`super::constants`] can evaluate.
+//! The chunk is parsed into a flat list of *nodes*, and each `read_…` function recognizes one
+//! pattern at a node. A *constant* is a string literal, a variable that holds a constant, or `..`
+//! between constants.
 
 use std::collections::BTreeSet;
 
@@ -122,7 +124,7 @@ impl Scan {
             .as_deref()
     }
 
-    /// The constant `name` of an outermost table constructor that also has `fields`.
+    /// Finds `auth` in `{ name = "auth", fields = … }`, unless that table is nested in another.
     pub(crate) fn schema_name(&self) -> Option<&str> {
         let outermost = || self.fields.iter().filter(|field| field.depth == 1);
         let schemas: BTreeSet<NodeId> = outermost()
@@ -209,17 +211,23 @@ fn read_mention(program: &Program<'_>, node: NodeId) -> Option<Mention> {
 fn find_ngx_shared(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut shared = BTreeSet::new();
     for node in 0..program.nodes.len() {
-        let origin = match *program.kind(node) {
-            // `Either` is Lua's `or`, as in `ngx.shared or {}`.
-            Kind::Assignment { value, .. } | Kind::Either(value, _) => Some(value),
-            _ => program.last_assignment(node),
-        };
-        let is_alias = origin.is_some_and(|origin| shared.contains(&origin));
+        // A node comes after the one that it takes its value from, so one pass is enough.
+        let is_alias = value_origin(program, node).is_some_and(|origin| shared.contains(&origin));
         if is_alias || program.dotted_name(node) == Some(("ngx", "shared")) {
             shared.insert(node);
         }
     }
     shared
+}
+
+/// The node from which an assignment, an `or` or a variable takes its value.
+fn value_origin(program: &Program<'_>, node: NodeId) -> Option<NodeId> {
+    match *program.kind(node) {
+        Kind::Assignment { value, .. } => Some(value),
+        // As in `ngx.shared or {}`.
+        Kind::Either(left, _fallback) => Some(left),
+        _ => program.last_assignment(node),
+    }
 }
 
 /// Returns a mention if the node is a member of one of the nodes in `shared`.

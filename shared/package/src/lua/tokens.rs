@@ -42,31 +42,8 @@ pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];
     }
 
-    while let Some(&first) = rest.first() {
-        let (token, len) = match first {
-            b if b.is_ascii_whitespace() => (None, 1),
-            b'-' if rest.starts_with(b"--") => (None, comment_len(rest)),
-            b'[' => match read_long_string(rest) {
-                Some((text, len)) => (Some(Token::Text(text)), len),
-                None => (Some(Token::Sign(b'[')), 1),
-            },
-            b'"' | b'\'' => read_quoted_string(rest),
-            b if b.is_ascii_alphabetic() || b == b'_' => {
-                let len = count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
-                (std::str::from_utf8(&rest[..len]).ok().map(Token::Name), len)
-            }
-            b if b.is_ascii_digit() => (
-                Some(Token::Other),
-                count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
-            ),
-            b'.' if rest.starts_with(b"...") => (Some(Token::Other), 3),
-            b'.' if rest.starts_with(b"..") => (Some(Token::Concat), 2),
-            b'=' | b'~' | b'<' | b'>' if rest.get(1) == Some(&b'=') => (Some(Token::Other), 2),
-            b'=' => (Some(Token::Assign), 1),
-            b'+' | b'-' | b'*' | b'/' | b'%' | b'^' | b'#' | b'<' | b'>' => (Some(Token::Other), 1),
-            b => (Some(Token::Sign(b)), 1),
-        };
-
+    while !rest.is_empty() {
+        let (token, len) = read_token(rest);
         if let Some(token) = token {
             tokens.push(token);
             let start = source.len() - rest.len();
@@ -79,6 +56,34 @@ pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
         rest = &rest[len..];
     }
     (tokens, spans)
+}
+
+/// Reads the token at the start of `rest`, which is not empty, and returns it with its length.
+/// White space and comments have a length, but no token.
+fn read_token(rest: &[u8]) -> (Option<Token<'_>>, usize) {
+    match rest[0] {
+        b if b.is_ascii_whitespace() => (None, 1),
+        b'-' if rest.starts_with(b"--") => (None, comment_len(rest)),
+        b'[' => match read_long_string(rest) {
+            Some((text, len)) => (Some(Token::Text(text)), len),
+            None => (Some(Token::Sign(b'[')), 1),
+        },
+        b'"' | b'\'' => read_quoted_string(rest),
+        b if b.is_ascii_alphabetic() || b == b'_' => {
+            let len = count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
+            (std::str::from_utf8(&rest[..len]).ok().map(Token::Name), len)
+        }
+        b if b.is_ascii_digit() => (
+            Some(Token::Other),
+            count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
+        ),
+        b'.' if rest.starts_with(b"...") => (Some(Token::Other), 3),
+        b'.' if rest.starts_with(b"..") => (Some(Token::Concat), 2),
+        b'=' | b'~' | b'<' | b'>' if rest.get(1) == Some(&b'=') => (Some(Token::Other), 2),
+        b'=' => (Some(Token::Assign), 1),
+        b'+' | b'-' | b'*' | b'/' | b'%' | b'^' | b'#' | b'<' | b'>' => (Some(Token::Other), 1),
+        b => (Some(Token::Sign(b)), 1),
+    }
 }
 
 fn count_while(source: &[u8], predicate: impl Fn(u8) -> bool) -> usize {
@@ -99,29 +104,25 @@ fn comment_len(source: &[u8]) -> usize {
 /// Reads `[[…]]`, `[=[…]=]` and so on, and returns its text and its length in the source. An
 /// unclosed string reaches to the end of the source.
 fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
-    let level = count_while(source.get(1..)?, |b| b == b'=');
-    if source.first() != Some(&b'[') || source.get(1 + level) != Some(&b'[') {
-        return None;
-    }
+    let after_bracket = source.strip_prefix(b"[")?;
+    let level = count_while(after_bracket, |b| b == b'=');
+    let body = after_bracket[level..].strip_prefix(b"[")?;
+    let opening_len = source.len() - body.len();
 
-    let start = level + 2;
-    let close = format!("]{}]", "=".repeat(level)).into_bytes();
-    let close_offset = source[start..]
-        .windows(close.len())
-        .position(|w| w == close);
-    let end = close_offset.map_or(source.len(), |n| start + n);
+    let closing = format!("]{}]", "=".repeat(level)).into_bytes();
+    let (content, len) = match body.windows(closing.len()).position(|w| w == closing) {
+        Some(end) => (&body[..end], opening_len + end + closing.len()),
+        None => (body, source.len()),
+    };
 
-    let text = String::from_utf8_lossy(&source[start..end]);
+    let text = String::from_utf8_lossy(content);
     // A line break right after the bracket does not belong to the string.
     let text = text
         .strip_prefix("\r\n")
         .or_else(|| text.strip_prefix('\n'))
         .unwrap_or(&text)
         .to_owned();
-    Some((
-        text,
-        close_offset.map_or(source.len(), |_| end + close.len()),
-    ))
+    Some((text, len))
 }
 
 /// Decodes what follows a backslash. Returns the byte that it stands for, and its length in the

@@ -1,6 +1,8 @@
 //! Parses Lua's expressions, from the operator that binds least (`or`) down to single operands.
 //!
-//! `start` is the index of an expression's first token.
+//! `start` is the index of an expression's first token. Each `read_…` method appends nodes to the
+//! program and returns the id of the expression's node. kctl follows only strings, tables and
+//! functions, so a sum or a comparison is just [`Kind::Other`].
 
 use super::{END_OF_FILE, Parser, Syntax};
 use crate::lua::program::{Access, Form, Kind, NodeId, Variable};
@@ -10,7 +12,7 @@ const COMPARISONS: [&str; 6] = ["<", "<=", ">", ">=", "==", "~="];
 const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "%", "^"];
 /// The dot is here because the tokenizer splits the number `.5`.
 const PREFIXES: [&str; 4] = ["not", "-", "#", "."];
-/// All but the first show that a table constructor lacks its `}`.
+/// The tokens that end a table constructor. If its `}` is missing, the next statement ends it.
 const TABLE_ENDS: [&str; 6] = ["}", END_OF_FILE, "local", "return", "if", "for"];
 
 impl<'a> Parser<'a, '_> {
@@ -31,23 +33,29 @@ impl<'a> Parser<'a, '_> {
 
     fn read_and(&mut self) -> NodeId {
         let start = self.at;
-        let mut left = self.read_operation(&COMPARISONS, Self::read_concat);
+        let mut left = self.read_comparison();
         while self.accept("and") {
-            let right = self.read_operation(&COMPARISONS, Self::read_concat);
+            let right = self.read_comparison();
             left = self.add_from(start, Kind::Both(left, right));
         }
         left
     }
 
+    fn read_comparison(&mut self) -> NodeId {
+        self.read_operation(&COMPARISONS, Self::read_concat)
+    }
+
     fn read_concat(&mut self) -> NodeId {
         let start = self.at;
-        let parts = self.read_list("..", |parser| {
-            parser.read_operation(&ARITHMETIC, Self::read_prefixed)
-        });
+        let parts = self.read_list("..", Self::read_arithmetic);
         match parts[..] {
             [only] => only,
             _ => self.add_from(start, Kind::Concat(parts)),
         }
+    }
+
+    fn read_arithmetic(&mut self) -> NodeId {
+        self.read_operation(&ARITHMETIC, Self::read_prefixed)
     }
 
     /// Reads one operand, or several with `operators` between them whose result does not matter.
@@ -93,7 +101,7 @@ impl<'a> Parser<'a, '_> {
             }
             ("{", _) => self.read_table(),
             ("(", _) => self.read_path(),
-            // In `a = b = 1`, the value of `a` is missing.
+            // A name before `=` is no operand: it begins the next assignment.
             _ if self.is_at_name() && self.peek(1) != "=" => self.read_path(),
             _ => {
                 // No operand begins here. Note the syntax error, and go on with a placeholder.
@@ -125,6 +133,7 @@ impl<'a> Parser<'a, '_> {
 
     /// Tells from the two tokens on each side how the code uses the name that was just read.
     fn classify_read(&self, name: &str) -> Access {
+        // `peek(-1)` is the name itself.
         let before = [self.peek(-3), self.peek(-2)];
         let after = [self.peek(0), self.peek(1)];
         match (before, after) {
@@ -152,6 +161,7 @@ impl<'a> Parser<'a, '_> {
             self.read_variable()
         };
         loop {
+            // `::label::` begins a new statement, and is no method call.
             let is_at_label = self.peek(0) == ":" && self.peek(1) == ":";
             value = if self.accept(".") {
                 self.read_member(start, value)
@@ -183,7 +193,7 @@ impl<'a> Parser<'a, '_> {
         self.add_from(start, member)
     }
 
-    /// Reads the rest of `[key]`.
+    /// Reads the rest of `[key]`. A string literal as the key makes `t["a"]` a member like `t.a`.
     fn read_index(&mut self, start: usize, table: NodeId) -> NodeId {
         let key = self.read_expression();
         let kind = match self.program.kind(key) {
@@ -225,8 +235,21 @@ impl<'a> Parser<'a, '_> {
         let start = self.at;
         let table = self.read_token_as(Kind::Table);
         self.context.table_depth += 1;
-        // The items of a list share one target, because data files have many of them.
-        let mut list = None;
+        self.read_table_fields(table);
+        self.context.table_depth -= 1;
+        self.expect("}");
+
+        // The node had to exist before its fields, and its end is known only now.
+        let span = self.span_from(start);
+        self.program.nodes[table].line = span.line;
+        self.program.nodes[table].bytes = span.bytes;
+        table
+    }
+
+    /// Records each field as an assignment: `{ a = 1, 2 }` is like `t.a = 1` and `t[?] = 2`.
+    fn read_table_fields(&mut self, table: NodeId) {
+        // All items of a list share one node for `t[?]`, because data files have many of them.
+        let mut any_element = None;
         while !TABLE_ENDS.contains(&self.peek(0)) {
             if self.accept(",") || self.accept(";") {
                 continue;
@@ -237,20 +260,12 @@ impl<'a> Parser<'a, '_> {
                 self.assign(member, value, Form::Single);
             } else if let Some(item) = self.read_list_item() {
                 let element =
-                    list.get_or_insert_with(|| self.add(Kind::Element { table, key: None }));
+                    any_element.get_or_insert_with(|| self.add(Kind::Element { table, key: None }));
                 self.assign(*element, item, Form::Other);
             } else {
                 self.skip_unexpected_token();
             }
         }
-        self.context.table_depth -= 1;
-        self.expect("}");
-
-        // The node had to exist before its fields, and its end is known only now.
-        let span = self.span_from(start);
-        self.program.nodes[table].line = span.line;
-        self.program.nodes[table].bytes = span.bytes;
-        table
     }
 
     fn read_key(&mut self, table: NodeId) -> Option<NodeId> {

@@ -111,13 +111,14 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
     if path == SERVER_FILE {
         ServerOptions::parse(bytes)?;
     }
-    match Architecture::of_executable(plugin, path) {
-        Some(named) if Format::of(bytes) != Some(Format::Linux(named)) => Err(not_canonical(
-            &format!("{path} is no executable for Linux on {named}"),
-        )),
-        Some(_) => Ok(()),
-        None => check::check_installed_file(&full_path(plugin, path), bytes),
+    let Some(architecture) = Architecture::of_executable(plugin, path) else {
+        return check::check_installed_file(&full_path(plugin, path), bytes);
+    };
+    if Format::of(bytes) != Some(Format::Linux(architecture)) {
+        let why = format!("{path} is no executable for Linux on {architecture}");
+        return Err(not_canonical(&why));
     }
+    Ok(())
 }
 
 fn require_executable<'a>(
@@ -132,7 +133,8 @@ fn require_executable<'a>(
     )))
 }
 
-/// The plugin, if `first_block` is the block with which the artifact of a release in Go begins.
+/// Recognizes the artifact of a release in Go by its first tar header, and returns its plugin. The
+/// files are sorted, so that header is for `kong/plugins/NAME/kctl-dump.json`.
 pub(super) fn plugin_of_artifact(first_block: &[u8]) -> Option<PluginName> {
     if first_block.len() != BLOCK {
         return None;

@@ -73,7 +73,7 @@ impl DataFiles {
                         data.left_out.insert(source_path.to_owned());
                     }
                 }
-            } else if candidate.may_be_missed() {
+            } else if candidate.is_worth_a_warning() {
                 data.left_out.insert(source_path.to_owned());
             }
         }
@@ -100,7 +100,9 @@ impl DataFiles {
     }
 }
 
-/// A file that the program may read. It may have run in any directory above its executable.
+/// A file that the program may read. Its author may have run it from any directory above the
+/// executable. For the executable `auth/bin/auth`, the file `auth/data/rules.json` has the
+/// `relative` path `data/rules.json`, one level up.
 struct Candidate<'a> {
     source_path: &'a str,
     /// Its path from the nearest directory that also contains the executable.
@@ -137,24 +139,27 @@ fn list_farthest_first<'a>(
 
 impl Candidate<'_> {
     fn is_in_args(&self, options: &ServerOptions) -> bool {
-        let mut values = options
-            .args()
-            .iter()
-            .filter_map(|arg| arg.rsplit('=').next());
-        // The second test is for a candidate that is a whole folder, with the named file inside.
-        values.any(|value| {
-            covers(value, self.relative) || covers(self.relative, value.trim_start_matches("./"))
+        options.args().iter().any(|arg| {
+            // The path is the whole argument, or follows a flag: `-rules=./data/rules.json`.
+            let value = arg.rsplit_once('=').map_or(arg.as_str(), |(_, value)| value);
+            // A candidate may itself be a folder, such as `data/`.
+            let is_inside_candidate = covers(self.relative, value.trim_start_matches("./"));
+            covers(value, self.relative) || is_inside_candidate
         })
     }
 
     fn is_in_code(&self, executable: &[u8]) -> bool {
+        if mentions(executable, self.relative) {
+            return true;
+        }
+        // Code may join `data` and `rules.json` at run time. So the file name alone counts too, but
+        // only within the executable's own directory.
         let is_name_enough = self.levels_up == 0 && !is_build_file(self.relative);
-        mentions(executable, self.relative)
-            || (is_name_enough && mentions(executable, path::file_name(self.relative)))
+        is_name_enough && mentions(executable, path::file_name(self.relative))
     }
 
     /// Whether the user should hear that it is left out.
-    fn may_be_missed(&self) -> bool {
+    fn is_worth_a_warning(&self) -> bool {
         match self.file {
             // Such files, hidden ones for example, are left out on purpose. Only the file with the
             // server's options is worth a warning.
@@ -164,8 +169,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Any plain word occurs somewhere in an executable, and so do the names of its sources. Neither
-/// counts.
+/// Whether the executable contains this path as a string. A word without a dot or slash does not
+/// count, because it may occur by chance. Nor does a source file, because Go records their names.
 fn mentions(executable: &[u8], file: &str) -> bool {
     file.contains(['.', '/'])
         && !has_ending(file, &SOURCE_ENDINGS)
@@ -202,7 +207,7 @@ pub(super) fn is_data_path(path: &str) -> bool {
         .any(|architecture| path.starts_with(&data_path(*architecture, "")))
 }
 
-/// Where a placed executable runs: among its data files, if it has some.
+/// The working directory of an installed executable: its own if that has data files, or else `/`.
 pub fn working_dir(executable: &Path) -> &Path {
     // One entry is the executable itself.
     let has_data = |dir: &&Path| fs::read_dir(dir).is_ok_and(|entries| entries.count() > 1);

@@ -1,12 +1,16 @@
 //! Runs a Go plugin's executable with `-dump`, and parses the JSON that go-pdk then prints: the
 //! name, version, priority, phases and schema of the plugin.
+//!
+//! ```text
+//! {"SocketPath": "…", "Plugins": [{"Name": "auth", "Version": "1.0", "Priority": 9, "Schema": {…}}]}
+//! ```
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -45,15 +49,17 @@ impl Dump {
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let mut json: Value =
             serde_json::from_slice(text).map_err(|error| format!("is not JSON ({error})"))?;
-        if json[0]["Name"].is_string() {
+        let is_bare_list_of_plugins = json[0]["Name"].is_string();
+        if is_bare_list_of_plugins {
             return Err("is the old form of go-pdk 0.6 and earlier".into());
         }
         if !describes_one_plugin(&json) {
             return Err("does not describe one plugin in the way of go-pdk 0.7 and later".into());
         }
 
-        json.as_object_mut()
-            .and_then(|keys| keys.remove("SocketPath"));
+        if let Some(fields) = json.as_object_mut() {
+            fields.remove("SocketPath");
+        }
         json.sort_all_objects();
         Ok(Self(json))
     }
@@ -84,17 +90,11 @@ impl Dump {
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
         let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(TIME_LIMIT);
-        let mut child = spawn_when_not_busy(executable, args, user, variables, poller)?;
+        let mut child = spawn_with_retries(executable, args, user, variables, poller)?;
         let output = read_in_background(child.stdout.take());
         let errors = read_in_background(child.stderr.take());
 
-        let mut status = None;
-        while status.is_none() && poller.pause().is_ok() {
-            status = child.try_wait().ok().flatten();
-        }
-        // This also ends any process that the executable has started.
-        let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
-        let _ = child.wait();
+        let status = wait_then_kill_group(&mut child, poller);
 
         let output = output.recv_timeout(OUTPUT_WAIT).unwrap_or_default();
         let errors = errors.recv_timeout(OUTPUT_WAIT).unwrap_or_default();
@@ -151,7 +151,7 @@ fn describes_one_plugin(dump: &Value) -> bool {
     plugin["Name"].is_string() && plugin["Priority"].is_number() && plugin["Schema"].is_object()
 }
 
-fn spawn_when_not_busy(
+fn spawn_with_retries(
     executable: &Path,
     args: &[String],
     user: Option<(u32, u32)>,
@@ -165,8 +165,8 @@ fn spawn_when_not_busy(
             Err(error) => error,
         };
         match error.kind() {
-            // Another thread's child may hold the file that was just written, until it runs its
-            // own program.
+            // If another thread forked while the file was open for writing, that child keeps it
+            // open until its `exec`. Wait and retry.
             io::ErrorKind::ExecutableFileBusy if poller.pause().is_ok() => {}
             // Linux reports a missing dynamic loader as if the executable were missing.
             io::ErrorKind::NotFound => {
@@ -174,7 +174,7 @@ fn spawn_when_not_busy(
                               build it with CGO_ENABLED=0";
                 return Err(reason.into());
             }
-            // The unprivileged user may not enter the directory.
+            // The unprivileged user may not enter the directory. Retry in `/`.
             io::ErrorKind::PermissionDenied if directory != Path::new("/") => {
                 directory = Path::new("/")
             }
@@ -217,6 +217,18 @@ fn spawn(
         command.uid(user).gid(group);
     }
     command.spawn()
+}
+
+/// Returns the exit status, or `None` if the poller's time limit came first.
+fn wait_then_kill_group(child: &mut Child, poller: BlockingPoller) -> Option<ExitStatus> {
+    let mut status = None;
+    while status.is_none() && poller.pause().is_ok() {
+        status = child.try_wait().ok().flatten();
+    }
+    // This also ends any process that the executable has started.
+    let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+    let _ = child.wait();
+    status
 }
 
 fn read_in_background(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {

@@ -7,10 +7,10 @@
 //! 2. Group the executables by plugin, and choose one plugin and its data files.
 //! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
 
+mod explain;
+mod run;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
@@ -22,25 +22,23 @@ use super::data::{DataFiles, data_path};
 use super::file_name::stem;
 use super::source::GoFiles;
 use super::{Dump, ServerOptions};
-use crate::error::{packing_error, parse_plugin_name, quote_name, quote_names};
+use crate::error::{parse_plugin_name, quote_name, quote_names};
 use crate::format::Format;
 use crate::package::Package;
 use crate::path::full_path;
 use crate::source::MAX_LEFT_OUT;
 use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, path};
+pub use run::query_priority;
+use run::run_dump;
 
-/// How to replace a plugin that is built in an old form.
-const REBUILD_HINT: &str = "build it as an executable with go-pdk 0.7 or later, whose main calls \
-                            server.StartServer: go get github.com/Kong/go-pdk@latest";
-/// Runs `-dump` as the current user, or as `nobody` in place of root.
-const DEFAULT_USER: Option<(u32, u32)> = None;
+/// The path in the user's source of a plugin's executable for each architecture.
+type Executables = BTreeMap<Architecture, String>;
 
 /// The builds of one plugin.
 struct PluginBuilds {
     /// The file name that they share, without version and platform.
     stem: String,
-    /// The path of each executable in [`GoFiles::files`].
-    executables: BTreeMap<Architecture, String>,
+    executables: Executables,
 }
 
 /// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable
@@ -56,15 +54,21 @@ pub fn load(
     other_builds: &[PathBuf],
     options: &LoadOptions,
 ) -> Result<Option<LoadedPackage>, Fault> {
-    let mut go_files = GoFiles::read(path, other_builds)?;
-    let builds = go_files.choose_plugin(options.name.as_ref())?;
-    let Some(PluginBuilds { stem, executables }) = builds else {
-        return match go_files.explain_missing_executable(path) {
-            Some(error) => Err(error),
-            None => Ok(None),
-        };
-    };
+    let go_files = GoFiles::read(path, other_builds)?;
+    if let Some(builds) = go_files.choose_plugin(options.name.as_ref())? {
+        return pack(go_files, builds, options).map(Some);
+    }
+    match go_files.explain_missing_executable(path) {
+        Some(error) => Err(error),
+        None => Ok(None),
+    }
+}
 
+fn pack(
+    mut go_files: GoFiles,
+    PluginBuilds { stem, executables }: PluginBuilds,
+    options: &LoadOptions,
+) -> Result<LoadedPackage, Fault> {
     let dump_file = go_files.take_file(DUMP_FILE, &executables);
     let declaration = go_files.take_file(DECLARATION_FILE, &executables);
     let server_file = go_files.take_file(SERVER_FILE, &executables);
@@ -85,39 +89,41 @@ pub fn load(
             run_dump(&name, &executables, &go_files, &data, server.args())?
         }
     };
+    let plugin = read_plugin_name(&dump, options)?;
+
+    let mut files = vec![(DUMP_FILE.to_owned(), dump.to_bytes())];
+    files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
+    files.extend(go_files.take_executables_with_data(&plugin, &executables, &data));
+    let origins = list_origins(&plugin, executables);
+
+    let mut package = server.apply(Package::new(plugin, files)?)?;
+    package.left_out = data.left_out.into_iter().take(MAX_LEFT_OUT).collect();
+    // Rejects an invalid kctl.toml.
+    package.nginx_settings()?;
+    Ok(LoadedPackage {
+        origins,
+        ..package.into()
+    })
+}
+
+/// The name in the dump, which must agree with the user's `--name`.
+fn read_plugin_name(dump: &Dump, options: &LoadOptions) -> Result<PluginName, Fault> {
     let plugin = parse_plugin_name(dump.name())?;
     if let Some(name) = options.name.as_ref().filter(|name| **name != plugin) {
         let message = format!("its -dump names the plugin {plugin}, not {name}");
         return Err(Fault::new(Code::NAME_MISMATCH, message).hint("leave --name out"));
     }
+    Ok(plugin)
+}
 
-    let mut files = vec![(DUMP_FILE.to_owned(), dump.to_bytes())];
-    // For each executable: its path in the artifact, and its path in the user's source.
+/// Pairs the installed path of each executable with its path in the user's source.
+fn list_origins(plugin: &PluginName, executables: Executables) -> Vec<(String, String)> {
     let mut origins = Vec::new();
-    files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
-    for (architecture, origin) in executables {
-        files.extend(
-            data.packed
-                .iter()
-                .map(|(file, bytes)| (data_path(architecture, file), bytes.clone())),
-        );
-        let path_in_release = architecture.executable(&plugin);
-        files.push((
-            path_in_release.clone(),
-            go_files.files.remove(&origin).unwrap_or_default(),
-        ));
-        origins.push((full_path(&plugin, &path_in_release), origin));
+    for (architecture, source_path) in executables {
+        let installed_path = full_path(plugin, &architecture.executable(plugin));
+        origins.push((installed_path, source_path));
     }
-    let package = Package {
-        left_out: data.left_out.into_iter().take(MAX_LEFT_OUT).collect(),
-        ..server.apply(Package::new(plugin, files)?)?
-    };
-    // Rejects an invalid kctl.toml.
-    package.nginx_settings()?;
-    Ok(Some(LoadedPackage {
-        origins,
-        ..package.into()
-    }))
+    origins
 }
 
 /// The plugins that have an executable for Linux at `path`; empty if `path` cannot be read. It runs
@@ -134,24 +140,6 @@ pub fn list_plugins(path: &Path) -> BTreeSet<String> {
 /// The error for a source with a plugin in the form of Kong 2.0.
 pub fn find_old_form(path: &Path) -> Option<Fault> {
     GoFiles::read(path, &[]).ok()?.explain_shared_object()
-}
-
-/// The priority that a package's executable states with these variables; `None` if it does not run.
-pub fn query_priority(package: &Package, variables: &BTreeMap<String, String>) -> Option<i32> {
-    let architecture = Architecture::native()?;
-    let executable = package.file(&architecture.executable(&package.plugin))?;
-    let options = ServerOptions::of(package);
-    let mut data = DataFiles::default();
-    for file in &options.files {
-        data.packed.insert(
-            file.clone(),
-            package.file(&data_path(architecture, file))?.to_vec(),
-        );
-    }
-    let (_dir, file) = write_temporary_executable(&package.plugin, executable, &data).ok()?;
-    Dump::query(&file, options.args(), DEFAULT_USER, variables)
-        .ok()?
-        .priority()
 }
 
 fn parse_dump_file(text: &[u8]) -> Result<Dump, Fault> {
@@ -177,36 +165,57 @@ impl GoFiles {
         plugins
     }
 
-    /// Removes and returns the file of this name that is nearest to the root. Among several plugins,
-    /// it must be the nearest one above the plugin's `executables`.
+    /// Removes one of kctl's own files, such as kctl.toml, and returns its content.
     fn take_file(
         &mut self,
         name: &str,
-        executables: &BTreeMap<Architecture, String>,
+        executables: &Executables,
     ) -> Option<Vec<u8>> {
         let paths = self
             .files
             .keys()
             .filter(|path| path::file_name(path) == name);
         let depth = |path: &&String| path::parts(path).count();
-        let is_above = |path: &&String| {
+        let is_above_executable = |path: &&String| {
+            let directory = path.trim_end_matches(name);
             executables
                 .values()
-                .any(|executable| executable.starts_with(path.trim_end_matches(name)))
+                .any(|executable| executable.starts_with(directory))
         };
-        let found = if self.group_by_plugin().len() > 1 {
-            paths.filter(is_above).max_by_key(depth)
+        let has_several_plugins = self.group_by_plugin().len() > 1;
+        let path = if has_several_plugins {
+            // Each plugin may have such a file, so take the nearest above this one's executables.
+            paths.filter(is_above_executable).max_by_key(depth)?.clone()
         } else {
-            paths.min_by_key(depth)
+            paths.min_by_key(depth)?.clone()
         };
-        let path = found?.clone();
         self.files.remove(&path)
     }
 
-    /// All executables get the same data files, from beside any of them.
+    /// Removes the executables, and returns them by their paths in the release. Each gets a copy of
+    /// the data files beside it.
+    fn take_executables_with_data(
+        &mut self,
+        plugin: &PluginName,
+        executables: &Executables,
+        data: &DataFiles,
+    ) -> Vec<(String, Vec<u8>)> {
+        let mut files = Vec::new();
+        for (&architecture, source_path) in executables {
+            for (file, bytes) in &data.packed {
+                files.push((data_path(architecture, file), bytes.clone()));
+            }
+            let executable = self.files.remove(source_path).unwrap_or_default();
+            files.push((architecture.executable(plugin), executable));
+        }
+        files
+    }
+
+    /// Chooses the data files that any of the executables needs. A file is reported as left out
+    /// only if all executables leave it out.
     fn choose_data(
         &self,
-        executables: &BTreeMap<Architecture, String>,
+        executables: &Executables,
         options: &ServerOptions,
     ) -> Result<DataFiles, Fault> {
         let mut all = DataFiles::default();
@@ -222,14 +231,6 @@ impl GoFiles {
         }
         all.left_out = left_out_by_all.unwrap_or_default();
         Ok(all)
-    }
-
-    fn explain_shared_object(&self) -> Option<Fault> {
-        let message = format!(
-            "{} is a plugin in Go in the form of Kong 2.0, a shared object for go-pluginserver",
-            quote_name(self.shared_object.as_ref()?)
-        );
-        Some(Fault::new(Code::NO_PLUGIN_FOUND, message).hint(REBUILD_HINT))
     }
 
     /// Chooses the plugin called `name`, or else the only one. Returns `None` if there is no
@@ -251,8 +252,9 @@ impl GoFiles {
         };
         let mut executables = BTreeMap::new();
         for (architecture, path) in paths {
-            let other = executables.insert(architecture, path.clone());
-            if let Some(other) = other.filter(|other| self.files[other] != self.files[path]) {
+            if let Some(other) = executables.insert(architecture, path.clone())
+                && self.files[&other] != self.files[path]
+            {
                 let message = format!(
                     "{} and {} are different builds for {architecture}",
                     quote_name(&other),
@@ -267,116 +269,4 @@ impl GoFiles {
             executables,
         }))
     }
-
-    /// Builds the error for a source that has only builds for other systems, or only Go code. Its
-    /// hint says how to build for Linux. Returns `None` if the source has neither.
-    fn explain_missing_executable(&self, path: &Path) -> Option<Fault> {
-        if let Some(error) = self.explain_shared_object() {
-            return Some(error);
-        }
-        let foreign = self
-            .files
-            .iter()
-            .find_map(|(path, bytes)| match Format::of(bytes)? {
-                Format::Other(system) => Some((path, system)),
-                Format::Linux(_) => None,
-            });
-        if let Some((file, system)) = foreign {
-            let message = format!("{} is built for {system}", quote_name(file));
-            return Some(
-                Fault::new(Code::ARCHITECTURE_MISSING, message).hint(build_hint(stem(file))),
-            );
-        }
-
-        if !self.has_go_sources() && path.extension().is_none_or(|end| end != "go") {
-            return None;
-        }
-        let real_path = fs::canonicalize(path).ok()?;
-        let source_dir = if real_path.extension().is_some_and(|end| end == "go") {
-            real_path.parent()?
-        } else {
-            &real_path
-        };
-        let name = source_dir.file_name().unwrap_or_default().to_string_lossy();
-        let message =
-            "it has Go sources, but no executable that is built with go-pdk; kctl compiles nothing";
-        Some(
-            Fault::new(Code::NO_PLUGIN_FOUND, message).hint(build_hint(crate::naming::stem(&name))),
-        )
-    }
-}
-
-fn build_hint(name: &str) -> String {
-    let name = PluginName::parse(name).map_or("NAME".to_owned(), |name| name.to_string());
-    let command = Architecture::build_command(Architecture::native_name(), &name);
-    format!(
-        "in the directory of its main package, run: {command} . \
-         && kctl plugin install ./{name} --all-nodes"
-    )
-}
-
-/// The file is deleted when the returned directory is dropped.
-fn write_temporary_executable(
-    name: &PluginName,
-    bytes: &[u8],
-    data: &DataFiles,
-) -> io::Result<(tempfile::TempDir, PathBuf)> {
-    let dir = tempfile::tempdir()?;
-    let file = dir.path().join(name.as_str());
-    for (path, content) in &data.packed {
-        let data_file = dir.path().join(path);
-        fs::create_dir_all(data_file.parent().unwrap_or(dir.path()))?;
-        fs::write(data_file, content)?;
-    }
-    fs::write(&file, bytes)?;
-    fs::set_permissions(&file, Permissions::from_mode(0o755))?;
-    Ok((dir, file))
-}
-
-/// Runs `-dump` on a copy of this machine's executable. The copy has the name that the executable
-/// will have on the nodes, because go-pdk takes the plugin's name from the file.
-fn run_dump(
-    name: &PluginName,
-    executables: &BTreeMap<Architecture, String>,
-    go_files: &GoFiles,
-    data: &DataFiles,
-    args: &[String],
-) -> Result<Dump, Fault> {
-    let manual_hint =
-        format!("put it into a directory, with the output of its -dump as {DUMP_FILE}");
-    let Some(path) = Architecture::native().and_then(|local_arch| executables.get(&local_arch))
-    else {
-        let local_arch = Architecture::native_name();
-        let built = Vec::from_iter(executables.keys().map(|a| a.as_str()));
-        let message = format!(
-            "{name} is built only for {}, so this machine ({local_arch}) cannot run its -dump",
-            built.join(", ")
-        );
-        let command =
-            Architecture::build_command(local_arch, &format!("{name}-linux-{local_arch}"));
-        return Err(
-            Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(
-                "name a directory that also has this build: {command}; or {manual_hint}"
-            )),
-        );
-    };
-
-    let (_dir, file) =
-        write_temporary_executable(name, &go_files.files[path], data).map_err(|error| {
-            packing_error(
-                Code::IO,
-                format!("cannot copy {}: {error}", quote_name(path)),
-            )
-        })?;
-
-    Dump::query(&file, args, DEFAULT_USER, &BTreeMap::new()).map_err(|why| {
-        Fault::new(
-            Code::NO_PLUGIN_FOUND,
-            format!("{} with -dump {why}", quote_name(path)),
-        )
-        .hint(format!(
-            "{REBUILD_HINT}. kctl runs it in TMPDIR, without variables and not as root; \
-             if it needs more, {manual_hint}"
-        ))
-    })
 }

@@ -1,5 +1,11 @@
 //! `kctl-server.toml`: how the server of a release in Go runs.
 //!
+//! ```text
+//! args = ["-mode", "on"]
+//! priority = 900
+//! files = ["data"]
+//! ```
+//!
 //! It is not a part of kctl.toml, because older agents must reject such a release. They would
 //! otherwise run it without its arguments.
 
@@ -65,19 +71,7 @@ impl ServerOptions {
                 r#"its lines look like: args = ["-mode", "on"], priority = 900, files = ["data"]"#,
             )
         })?;
-        let is_reserved = |arg: &str| {
-            let flag = arg
-                .trim_start_matches('-')
-                .split('=')
-                .next()
-                .unwrap_or_default();
-            arg.starts_with('-') && RESERVED_FLAGS.contains(&flag)
-        };
-        match options
-            .args()
-            .iter()
-            .find(|arg| is_reserved(arg) || arg.contains('\0'))
-        {
+        match options.args().iter().find(|arg| is_forbidden_arg(arg)) {
             Some(arg) => {
                 let message = format!("{arg:?} cannot be an argument of the server");
                 Err(Fault::new(Code::DECLARATION_INVALID, message)
@@ -154,4 +148,13 @@ impl ServerOptions {
         }
         text
     }
+}
+
+/// Whether the argument has a NUL byte, or sets a reserved flag, as `--kong-prefix=/tmp` does.
+fn is_forbidden_arg(arg: &str) -> bool {
+    if arg.contains('\0') {
+        return true;
+    }
+    let flag = arg.split_once('=').map_or(arg, |(flag, _value)| flag);
+    flag.starts_with('-') && RESERVED_FLAGS.contains(&flag.trim_start_matches('-'))
 }

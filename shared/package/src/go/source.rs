@@ -71,8 +71,8 @@ impl OtherFile {
 }
 
 impl GoFiles {
-    /// Reads `path`, and further sources with builds of the same plugin. With those, each source
-    /// is a folder of its own.
+    /// Reads `path`, and further sources with builds of the same plugin. Several sources may have
+    /// files of the same name, so each then gets a prefix: `dist_arm64/` for `dist/arm64`.
     pub fn read(path: &Path, other_builds: &[PathBuf]) -> Result<Self, Fault> {
         if other_builds.is_empty() {
             return Self::read_one(path);
@@ -153,19 +153,39 @@ impl GoFiles {
             // Links to directories are not followed.
             if metadata.is_dir() {
                 self.walk(&entry.path(), &format!("{path}/"))?;
-            } else if entry.path().is_file()
-                && let Some(bytes) = read_if_relevant(&entry.path(), &path)?
-            {
-                self.add_relevant(path, bytes);
-            } else if metadata.is_symlink() {
-                self.others.insert(path, OtherFile::Link);
-            } else if metadata.len() > MAX_FILE_BYTES {
-                self.others
-                    .insert(path, OtherFile::TooLarge(metadata.len()));
-            } else if metadata.is_file() {
-                self.others.insert(path, OtherFile::OnDisk(entry.path()));
+            } else {
+                self.add_file(entry.path(), path, &metadata)?;
             }
         }
+        Ok(())
+    }
+
+    /// Adds a file or link. `metadata` describes a link itself, and not its target.
+    fn add_file(
+        &mut self,
+        disk_path: PathBuf,
+        path: String,
+        metadata: &fs::Metadata,
+    ) -> Result<(), Fault> {
+        // `Path::is_file` follows links, so a link to a relevant file counts as that file.
+        if disk_path.is_file()
+            && let Some(bytes) = read_if_relevant(&disk_path, &path)?
+        {
+            self.add_relevant(path, bytes);
+            return Ok(());
+        }
+
+        let other = if metadata.is_symlink() {
+            OtherFile::Link
+        } else if metadata.len() > MAX_FILE_BYTES {
+            OtherFile::TooLarge(metadata.len())
+        } else if metadata.is_file() {
+            OtherFile::OnDisk(disk_path)
+        } else {
+            // A socket, pipe or device.
+            return Ok(());
+        };
+        self.others.insert(path, other);
         Ok(())
     }
 
@@ -174,9 +194,10 @@ impl GoFiles {
     fn add_archive(&mut self, path: &Path) {
         let mut tree = Tree::for_executables();
         let mut unpack_budget = MAX_ARTIFACT + MAX_UNPACKED;
-        if !File::open(path)
-            .is_ok_and(|file| archive::read(file, &mut tree, &mut unpack_budget).is_ok())
-        {
+        let Ok(file) = File::open(path) else {
+            return;
+        };
+        if archive::read(file, &mut tree, &mut unpack_budget).is_err() {
             return;
         }
         for (path, node) in tree.nodes {
@@ -196,6 +217,7 @@ impl GoFiles {
         }
     }
 
+    /// Keeps kctl's own files and the executables of go-pdk. Other compiled files are only noted.
     fn add_relevant(&mut self, path: String, bytes: Vec<u8>) {
         let has = |marker: &[u8]| memmem::find(&bytes, marker).is_some();
         let is_library = path::is_native_library(&path);
@@ -215,7 +237,7 @@ impl GoFiles {
     }
 }
 
-/// The content of a file for which [`may_be_of_go_release`] holds.
+/// Reads a file if its name or first bytes show that it is relevant.
 fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
     let to_fault = |error: io::Error| read_error(&error, path);
     let Ok(file) = File::open(real_path) else {

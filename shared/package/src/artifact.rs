@@ -55,6 +55,8 @@ impl Package {
     /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written;
     /// else the codes of [`super::load`].
     pub fn from_artifact(bytes: &[u8]) -> Result<Self, Fault> {
+        // `outline_with` streams the executables of a plugin in Go, and keeps none of their bytes.
+        // Collect them on the way, and put them into the package afterwards.
         let mut executables = Vec::new();
         let mut package = Self::outline_with(bytes, &mut |path, content| {
             let mut bytes = Vec::new();
@@ -65,7 +67,6 @@ impl Package {
             Ok(())
         })?;
 
-        // The outline has no content for its executables, so put that back.
         for (path, bytes) in executables {
             if let Some(file) = package
                 .files
@@ -95,7 +96,7 @@ impl Package {
     /// Also those of `sink`.
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
         let no_entry = "";
-        let read_error = |e| read_error(&e, no_entry);
+        let to_fault = |e| read_error(&e, no_entry);
 
         // The first header tells whether the plugin is in Go or in Lua.
         let mut bytes = Vec::new();
@@ -103,7 +104,7 @@ impl Package {
             .by_ref()
             .take(BLOCK as u64)
             .read_to_end(&mut bytes)
-            .map_err(read_error)?;
+            .map_err(to_fault)?;
         if let Some(plugin) = go::plugin_of_artifact(&bytes) {
             return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
         }
@@ -111,7 +112,7 @@ impl Package {
         artifact
             .take(MAX_LUA_ARTIFACT_BYTES)
             .read_to_end(&mut bytes)
-            .map_err(read_error)?;
+            .map_err(to_fault)?;
         Self::from_lua_artifact(&bytes)
     }
 

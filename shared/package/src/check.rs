@@ -148,35 +148,46 @@ fn too_long(file: &str) -> Fault {
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
 pub(super) fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
-    // By lower-case path: its original spelling, and whether it is a file.
-    let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
+    let mut by_lowercase_path: BTreeMap<String, PathEntry<'_>> = BTreeMap::new();
     for file in files {
-        // Visit `a`, `a/b` and `a/b/c.lua` for the file `a/b/c.lua`.
-        let ends = file
-            .match_indices('/')
-            .map(|(at, _)| at)
-            .chain([file.len()]);
-        for path in ends.map(|at| &file[..at]) {
-            let is_file = path.len() == file.len();
-            let Some((other, is_other_file)) = seen.insert(path.to_lowercase(), (path, is_file))
-            else {
+        for entry in entries_on_path(file) {
+            let Some(earlier) = by_lowercase_path.insert(entry.path.to_lowercase(), entry) else {
                 continue;
             };
-            if other != path {
+            if earlier.path != entry.path {
                 let message = format!(
                     "{} and {} differ in upper and lower case only",
-                    quote_name(other),
-                    quote_name(path)
+                    quote_name(earlier.path),
+                    quote_name(entry.path)
                 );
                 return Err(packing_error(Code::CASE_COLLISION, message));
             }
             // Only a directory may occur more than once.
-            if is_file || is_other_file {
-                return Err(tree::duplicate_path_error(path));
+            if entry.is_file || earlier.is_file {
+                return Err(tree::duplicate_path_error(entry.path));
             }
         }
     }
     Ok(())
+}
+
+/// A file or a directory.
+#[derive(Clone, Copy)]
+struct PathEntry<'a> {
+    path: &'a str,
+    is_file: bool,
+}
+
+/// Yields `a`, `a/b` and `a/b/c.lua` for the file `a/b/c.lua`.
+fn entries_on_path(file: &str) -> impl Iterator<Item = PathEntry<'_>> {
+    let directories = file.match_indices('/').map(move |(slash, _)| PathEntry {
+        path: &file[..slash],
+        is_file: false,
+    });
+    directories.chain([PathEntry {
+        path: file,
+        is_file: true,
+    }])
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Reads *common folders*: folders of modules beside the folders of plugins, such as
-//! `plugins/common` beside `plugins/auth`. Images copy all of them to `kong/plugins`, so the
-//! plugins require `kong.plugins.common.…`.
+//! `plugins/common` beside `plugins/auth`. Users' Dockerfiles copy all of `plugins` to
+//! `kong/plugins`, so the plugins require `kong.plugins.common.…`.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,8 @@ use crate::path::ENTRY_POINTS;
 use crate::tree::{Body, Node, Tree};
 use crate::{directory, extras, path};
 
-/// Adds the modules that the plugin requires from beside `dir`, if that is the plugin's own folder.
+/// If the user packs a plugin's own folder `dir`, such as `plugins/auth`, its common folders are
+/// outside the sources. This reads from them the modules that it requires, directly or indirectly.
 pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
     if !is_plugin_folder(dir) {
         return;
@@ -46,19 +47,22 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
         if let Some(bytes) = read_module(plugins_dir, &relative) {
             bytes_read += bytes.len() as u64;
             pending.extend(list_required(&bytes));
-            // The path among the sources, which begin at `kong/plugins` if the plugin lies there,
-            // and otherwise at the plugin's own folder.
-            let tree_path = if plugins_dir.ends_with("kong/plugins") {
-                path.clone()
-            } else {
-                format!("../{relative}")
-            };
             chosen.extra_modules.push(ExtraModule {
                 path,
-                tree_path,
+                tree_path: path_in_sources(plugins_dir, &relative),
                 bytes,
             });
         }
+    }
+}
+
+/// Names a module, such as `common/log.lua`, in the same way as the plugin's own sources. Their
+/// paths begin with `kong/plugins` if the plugin lies there, and else are relative to its folder.
+fn path_in_sources(plugins_dir: &Path, relative: &str) -> String {
+    if plugins_dir.ends_with("kong/plugins") {
+        format!("kong/plugins/{relative}")
+    } else {
+        format!("../{relative}")
     }
 }
 
@@ -90,15 +94,20 @@ fn is_plugin_folder(dir: &Path) -> bool {
     ENTRY_POINTS.iter().any(|file| dir.join(file).is_file())
 }
 
-/// All Lua files of a common folder that the user has named, by their paths below a Lua root. Any
-/// other source has none.
-pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault> {
-    // A source that does not exist becomes the empty path, which is no common folder.
-    let dir = fs::canonicalize(source).unwrap_or_default();
+fn is_common_folder(dir: &Path) -> bool {
     let is_among_plugins = dir
         .parent()
         .is_some_and(|parent| parent.to_string_lossy().ends_with("plugins"));
-    if !is_among_plugins || !dir.is_dir() || is_plugin_folder(&dir) {
+    is_among_plugins && dir.is_dir() && !is_plugin_folder(dir)
+}
+
+/// All Lua files of a common folder that the user has named, by their paths below a Lua root. Any
+/// other source has none.
+pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+    let Ok(dir) = fs::canonicalize(source) else {
+        return Ok(Vec::new());
+    };
+    if !is_common_folder(&dir) {
         return Ok(Vec::new());
     }
 

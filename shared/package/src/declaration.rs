@@ -1,6 +1,11 @@
 //! Reads `kctl.toml` beside a plugin's handler.lua. It declares what the plugin needs that neither
 //! Kong nor LuaRocks knows about.
 //!
+//! ```text
+//! [nginx]
+//! nginx_http_lua_shared_dict = ["my_cache 10m", "my_locks 1m"]
+//! ```
+//!
 //! It is a file of the release like any other, so the digest covers it, and members and agents read
 //! the same. A rockspec cannot hold it, because LuaRocks rejects unknown fields.
 

@@ -4,7 +4,7 @@
 //! and vendored trees are read last and leniently. Each file has two paths here: `disk_path` has
 //! its links resolved, and `tree_path` is its name in the tree, as raw bytes.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -146,24 +146,27 @@ fn read_deferred_entries(mut pending: Vec<DeferredEntry>, tree: &mut Tree) {
             continue;
         };
         if metadata.is_dir() {
-            let mut names: Vec<_> = fs::read_dir(&disk_path)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|e| e.file_name())
-                .collect();
-            names.retain(|name| !name.as_bytes().starts_with(b"."));
-            names.sort();
-            for name in &names {
+            for name in &list_visible_names(&disk_path) {
                 pending.push(DeferredEntry {
                     disk_path: disk_path.join(name),
                     tree_path: join(&tree_path, name),
                 });
             }
         } else if tree_path.ends_with(b".lua") {
-            drop(read_file(&disk_path, &tree_path, &metadata, tree));
+            let _ignored = read_file(&disk_path, &tree_path, &metadata, tree);
         }
     }
+}
+
+/// The sorted names in a directory, without dotfiles. Read errors are ignored.
+fn list_visible_names(dir: &Path) -> Vec<OsString> {
+    let Ok(entries) = fs::read_dir(dir) else {
+        return Vec::new();
+    };
+    let mut names: Vec<_> = entries.flatten().map(|entry| entry.file_name()).collect();
+    names.retain(|name| !name.as_bytes().starts_with(b"."));
+    names.sort();
+    names
 }
 
 /// Adds one file to the tree. Reads its content only if it may be the plugin's.
@@ -174,7 +177,6 @@ fn read_file(
     tree: &mut Tree,
 ) -> Result<(), Fault> {
     let path_text = String::from_utf8_lossy(tree_path);
-    let to_fault = |e: io::Error| read_error(&e, &path_text);
 
     // The server of a plugin in Go often listens beside its executable.
     if metadata.file_type().is_socket() && path_text.ends_with(".socket") {
@@ -194,6 +196,19 @@ fn read_file(
     if !Tree::should_read(&path_text) {
         return tree.add_unread_file(tree_path, Body::Irrelevant);
     }
+    read_content(file, tree_path, metadata, tree)
+}
+
+/// Reads a plain file into the tree. Fails if it is no longer the file that `metadata` describes,
+/// or if its size changes meanwhile.
+fn read_content(
+    file: &Path,
+    tree_path: &[u8],
+    metadata: &Metadata,
+    tree: &mut Tree,
+) -> Result<(), Fault> {
+    let path_text = String::from_utf8_lossy(tree_path);
+    let to_fault = |e: io::Error| read_error(&e, &path_text);
 
     let handle = File::open(file).map_err(to_fault)?;
     let opened_metadata = handle.metadata().map_err(to_fault)?;
@@ -234,18 +249,14 @@ fn join(prefix: &[u8], name: &OsStr) -> Vec<u8> {
 /// `kong/plugins/NAME`, `kong/plugins` or `kong`, if the directory is one of those.
 fn kong_path_prefix(disk_path: &Path) -> Vec<u8> {
     let names: Vec<&OsStr> = disk_path.iter().collect();
-    let prefix_parts = match names.as_slice() {
-        [.., kong, plugins, _] if *kong == "kong" && *plugins == "plugins" => 3,
-        [.., kong, plugins] if *kong == "kong" && *plugins == "plugins" => 2,
-        [.., kong] if *kong == "kong" && disk_path.join("plugins").is_dir() => 1,
-        _ => 0,
-    };
-    names[names.len() - prefix_parts..]
-        .iter()
-        .collect::<PathBuf>()
-        .into_os_string()
-        .as_bytes()
-        .to_vec()
+    match names.as_slice() {
+        [.., kong, plugins, name] if *kong == "kong" && *plugins == "plugins" => {
+            join(b"kong/plugins", name)
+        }
+        [.., kong, plugins] if *kong == "kong" && *plugins == "plugins" => b"kong/plugins".to_vec(),
+        [.., kong] if *kong == "kong" && disk_path.join("plugins").is_dir() => b"kong".to_vec(),
+        _ => Vec::new(),
+    }
 }
 
 #[cfg(test)]

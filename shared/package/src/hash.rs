@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
@@ -13,7 +13,7 @@ use super::links::{Ancestors, Target};
 /// Identifies the encoding below. Another encoding needs another value.
 const DOMAIN: &[u8] = b"kctl release 1\n";
 const DOMAIN_WITH_EXTRAS: &[u8] = b"kctl release 2\n";
-/// No placed tree is deeper: paths have at most 255 bytes.
+/// No installed tree is deeper: paths have at most 255 bytes.
 const MAX_DEPTH: usize = 128;
 
 /// The digest of a release: SHA-256 over
@@ -104,7 +104,7 @@ pub fn hash_release(
     Ok((digest_with(plugin, &files, &extras), files, extras))
 }
 
-/// Reads a placed `kong/plugins/NAME` again from disk. `dir` itself may be a link to the tree.
+/// Hashes an installed `kong/plugins/NAME` on disk. `dir` itself may be a link to the tree.
 /// Every file counts, including dotfiles: one more or less changes the digest. Links that stay in
 /// the tree count as their targets. Names that begin with `..` are ignored, because a mounted
 /// ConfigMap has its real files there, and so are empty directories.
@@ -126,21 +126,15 @@ fn walk(
     prefix: &str,
     files: &mut Vec<FileEntry>,
 ) -> io::Result<()> {
-    let invalid = |what: &str, path: &Path| {
-        Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("{} {what}", path.display()),
-        ))
-    };
     if ancestors.depth() > MAX_DEPTH {
-        return invalid("is too deep", dir);
+        return Err(invalid_entry("is too deep", dir));
     }
 
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let path = entry.path();
         let Ok(name) = entry.file_name().into_string() else {
-            return invalid("has a name that is not UTF-8", &path);
+            return Err(invalid_entry("has a name that is not UTF-8", &path));
         };
         // A mounted Kubernetes ConfigMap has its files in `..data`. They count through their links.
         if name.starts_with("..") {
@@ -152,22 +146,11 @@ fn walk(
         } else {
             format!("{prefix}/{name}")
         };
-        // This type is that of the link itself.
+        // `file_type` does not follow links.
         let mut kind = entry.file_type()?;
         let mut real_path = path.clone();
         if kind.is_symlink() {
-            real_path = match ancestors.follow(&path)? {
-                Target::Inside(real_path) => real_path,
-                Target::Outside(to) => {
-                    return invalid(
-                        &format!("is a link out of the tree, to {}", to.display()),
-                        &path,
-                    );
-                }
-                Target::Nowhere(to) => {
-                    return invalid(&format!("is a broken link, to {}", to.display()), &path);
-                }
-            };
+            real_path = follow_link_inside_tree(ancestors, &path)?;
             kind = fs::metadata(&real_path)?.file_type();
         }
 
@@ -186,12 +169,27 @@ fn walk(
                 size,
             });
         } else {
-            return invalid("is neither a plain file nor a directory", &path);
+            return Err(invalid_entry("is neither a plain file nor a directory", &path));
         }
     }
     Ok(())
 }
 
+fn follow_link_inside_tree(ancestors: &Ancestors, link: &Path) -> io::Result<PathBuf> {
+    let problem = match ancestors.follow(link)? {
+        Target::Inside(real_path) => return Ok(real_path),
+        Target::Outside(to) => format!("is a link out of the tree, to {}", to.display()),
+        Target::Nowhere(to) => format!("is a broken link, to {}", to.display()),
+    };
+    Err(invalid_entry(&problem, link))
+}
+
+fn invalid_entry(problem: &str, path: &Path) -> io::Error {
+    let message = format!("{} {problem}", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// Returns the file's SHA-256 and size.
 fn hash_file(path: &Path) -> io::Result<(Digest, u64)> {
     let mut file = File::open(path)?;
     let mut hasher = Sha256::new();

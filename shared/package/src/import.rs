@@ -75,7 +75,17 @@ pub fn import(
         }
     }
 
-    let sources = sources?;
+    let package = pack_and_warn(sources?, file_name, options, &mut warnings)?;
+    Ok(ImportedPackage { package, warnings })
+}
+
+/// Packs the plugin, and adds a warning for everything that was guessed or left out.
+fn pack_and_warn(
+    sources: Sources,
+    file_name: &str,
+    options: &LoadOptions,
+    warnings: &mut Vec<String>,
+) -> Result<Package, Fault> {
     // A bare plugin is in no `kong/plugins/NAME` and in no rockspec, so its name is a guess.
     let is_bare = matches!(&sources.outcome, Outcome::Plugin(chosen) if chosen.is_bare);
     let LoadedPackage {
@@ -103,7 +113,7 @@ pub fn import(
             .map(|path| format!("left out: {path}")),
     );
     warnings.extend(rockspec_warnings.into_iter().map(|(_, sentence)| sentence));
-    Ok(ImportedPackage { package, warnings })
+    Ok(package)
 }
 
 /// Lets the version in the rockspec's file name count as if the rockspec had been read. That is

@@ -5,8 +5,8 @@
 //!
 //! 1. [`search`] finds and runs the rockspecs; [`detect`] completes those that list no modules.
 //! 2. [`candidates`] finds every plugin in the tree, and picks the wanted one.
-//! 3. [`plugin_files`] lists its files, which are then moved out of the tree.
-//! 4. [`extra_modules`] finds the modules outside its directory that are installed with it.
+//! 3. [`extract`] moves its files out of the tree, and finds its *extra modules*: the Lua outside
+//!    its directory that is installed with it.
 //!
 //! An *entry point* is a plugin's handler or schema. A *bare* plugin is a folder with an entry
 //! point that is in no `kong/plugins/NAME` and that no rockspec lists. A *Lua root* is a directory
@@ -16,25 +16,25 @@ mod bare;
 mod candidates;
 mod detect;
 mod extra_modules;
+mod extract;
+mod nearby;
+mod own_rockspec;
 mod plugin_files;
 mod search;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{corrupt, file_too_large, native_library_error, no_plugin_error, quote_name};
-use super::path::{ENTRY_POINTS, full_path};
+use super::error::{native_library_error, no_plugin_error};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
-use super::tree::{Body, Files, Listing, Node, Tree, link_in_plugin_error};
+use super::tree::{Body, Files, Listing, Node, Tree};
 use super::{LoadOptions, naming, path, vault};
-use candidates::{Candidate, Layout};
+use candidates::Candidate;
 pub(super) use extra_modules::ExtraModule;
-use plugin_files::PluginSources;
+use extract::{extract_plugin, take_file};
 pub(super) use search::{MAX_ROCKSPECS, Search};
-
-const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 /// What the user gave as the source of a plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,17 +118,8 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
 
     vault::ensure_no_vault(&tree)?;
 
-    let is_rockspec_given = query.rockspec.is_some() && !options.ignore_rockspec;
     let rockspecs = collect_rockspecs(&tree, &search, &query, lua);
-    let candidates = match rockspecs.as_slice() {
-        [rockspec] if is_rockspec_given => {
-            candidates::find_for_rockspec(&tree, &search, rockspec, wanted)?
-        }
-        files => {
-            let parsed: Vec<&Rockspec> = files.iter().filter_map(RockspecFile::spec).collect();
-            candidates::find_all(&tree, &search, &parsed, wanted)
-        }
-    };
+    let candidates = find_candidates(&tree, &search, &query, &rockspecs)?;
 
     let names: BTreeSet<&str> = candidates.iter().map(|c| c.name.as_str()).collect();
     if names.len() > 1 && wanted.is_none() {
@@ -138,7 +129,7 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
     }
     let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
         // The tree has no plugin. A broken rockspec or an inner archive may be the reason.
-        return match plugin_files::find_rockspec_error(&rockspecs) {
+        return match own_rockspec::find_rockspec_error(&rockspecs) {
             Some(error) => Err(error),
             None if query.kind == SourceKind::Archive => {
                 take_inner_archive(tree, rockspecs, &search)
@@ -147,12 +138,7 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
         };
     };
 
-    let other_folders: Vec<&str> = candidates
-        .iter()
-        .map(|other| other.folder.as_str())
-        // The empty folder is the tree's root, which would claim every file.
-        .filter(|folder| !folder.is_empty() && *folder != chosen.folder)
-        .collect();
+    let other_folders = list_other_folders(&candidates, chosen);
     let plugin = extract_plugin(tree, &search, &query, &rockspecs, chosen, &other_folders)?;
     Ok(Outcome::Plugin(Box::new(plugin)))
 }
@@ -197,161 +183,30 @@ fn collect_rockspecs(
     rockspecs
 }
 
-/// Takes the chosen plugin's files out of the tree, and finds its name, version and extra modules.
-fn extract_plugin(
-    mut tree: Tree,
-    search: &Search,
-    query: &Query<'_>,
-    rockspecs: &[RockspecFile],
-    chosen: &Candidate,
-    other_folders: &[&str],
-) -> Result<ChosenPlugin, Fault> {
-    let PluginSources {
-        list,
-        rockspec,
-        base_dir,
-    } = plugin_files::list_sources(&tree, search, rockspecs, chosen)?;
-    // A rockspec has a `refusal` if its build or its hooks would run commands.
-    if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
-        return Err(refusal);
-    }
-    // From here on, `tree` has only the files that are not the plugin's own. The searches for extra
-    // modules and nearby files rely on that.
-    let files = take_listed(&mut tree, &list)?;
-
-    let is_bare = chosen.layout == Layout::Bare;
-    let plugin = if !is_bare {
-        query.options.parse_name(&chosen.name)?
-    } else if let Some(name) = &query.options.name {
-        name.clone()
-    } else {
-        guess_name(search, query, rockspecs, &base_dir, &files)?
-    };
-
-    // A native library can hide under any file name.
-    if !query.options.allow_native
-        && let Some((file, _)) = files.iter().find(|(_, bytes)| bytes.starts_with(ELF_MAGIC))
-    {
-        return Err(native_library_error(file));
-    }
-
-    // Only the directory around a `kong/plugins` is a Lua root, where `require` finds more modules.
-    let base_prefix = search::join(&base_dir, "");
-    let root = (chosen.layout == Layout::KongPlugins).then_some(base_prefix.as_str());
-    let source = extra_modules::Source {
-        tree: &tree,
-        plugin: &plugin,
-        list: &list,
-        files: &files,
-        root,
-        plugins_dir: search::parent(&chosen.folder),
-    };
-    let found = extra_modules::find(&source, search, rockspec.as_ref());
-
-    let bare_dir = is_bare.then_some(base_dir.as_str());
-    let mut nearby_files = find_nearby_files(&tree, search, bare_dir, other_folders);
-    nearby_files.extend(found.all_tree_paths);
-    nearby_files.sort_unstable();
-    nearby_files.dedup();
-
-    let origins = list
-        .into_iter()
-        .map(|(installed_path, tree_path)| (full_path(&plugin, &installed_path), tree_path))
-        .collect();
-    let version =
-        plugin_files::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
-    Ok(ChosenPlugin {
-        plugin,
-        files,
-        extra_modules: found.packable,
-        origins,
-        nearby_files,
-        rockspec,
-        is_bare,
-        version,
-    })
-}
-
-/// Lists the files that remain in the tree although the plugin may need them. `bare_dir` is the
-/// folder of a bare plugin, and `other_folders` are those of the tree's other plugins.
-fn find_nearby_files(
+/// Finds the plugins of the rockspec that the user gave, or else all plugins of the tree.
+fn find_candidates(
     tree: &Tree,
     search: &Search,
-    bare_dir: Option<&str>,
-    other_folders: &[&str],
-) -> Vec<String> {
-    let mut nearby_files = Vec::new();
-    for file in search.files(tree) {
-        let is_of_other_plugin = other_folders
-            .iter()
-            .any(|folder| search::is_at_or_above(folder, file));
-        if (may_belong_to_plugin(file, bare_dir) || is_in_common_folder(tree, file))
-            && !is_of_other_plugin
-        {
-            nearby_files.push(file.to_owned());
-        }
-    }
-    nearby_files
-}
-
-/// Whether the file is in a `kong/plugins/NAME` that is no plugin.
-fn is_in_common_folder(tree: &Tree, file: &str) -> bool {
-    let Some(place) = path::split_plugin_path(file).filter(|place| !place.rest.is_empty()) else {
-        return false;
-    };
-    let folder = file.strip_suffix(place.rest).unwrap_or_default();
-    !ENTRY_POINTS
-        .iter()
-        .any(|entry_point| tree.nodes.contains_key(&format!("{folder}{entry_point}")))
-}
-
-/// Names the bare plugin in `folder` after its code, or the directories and rockspecs around it.
-fn guess_name(
-    search: &Search,
     query: &Query<'_>,
     rockspecs: &[RockspecFile],
-    folder: &str,
-    files: &Files,
-) -> Result<PluginName, Fault> {
-    let mut dir_names = vec![
-        path::file_name(folder),
-        search.wrapping_dir.as_str(),
-        query.stem,
-    ];
-    dir_names.retain(|name| !name.is_empty());
-    let enclosing_specs: Vec<&Rockspec> = rockspecs
+) -> Result<Vec<Candidate>, Fault> {
+    let wanted = query.options.name.as_ref();
+    let is_rockspec_given = query.rockspec.is_some() && !query.options.ignore_rockspec;
+    if is_rockspec_given && let [rockspec] = rockspecs {
+        return candidates::find_for_rockspec(tree, search, rockspec, wanted);
+    }
+    let readable: Vec<&Rockspec> = rockspecs.iter().filter_map(RockspecFile::spec).collect();
+    Ok(candidates::find_all(tree, search, &readable, wanted))
+}
+
+/// The folders of the plugins that were not chosen.
+fn list_other_folders<'c>(candidates: &'c [Candidate], chosen: &Candidate) -> Vec<&'c str> {
+    candidates
         .iter()
-        .filter(|file| search::is_at_or_above(&file.dir, folder))
-        .filter_map(RockspecFile::spec)
-        .collect();
-    naming::guess_name(&dir_names, &enclosing_specs, files, query.options)
-}
-
-/// Takes the listed files out of the tree. One file may be listed as two modules.
-fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
-    let mut files: Files = Vec::new();
-    let mut index_by_path: BTreeMap<&String, usize> = BTreeMap::new();
-    for (installed_path, path) in list {
-        let bytes = match index_by_path.get(path) {
-            Some(&index) => files[index].1.clone(),
-            None => take_file(tree, path)?,
-        };
-        index_by_path.entry(path).or_insert(files.len());
-        files.push((installed_path.clone(), bytes));
-    }
-    Ok(files)
-}
-
-fn take_file(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
-    match tree.nodes.remove(path) {
-        Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
-        Some(Node::File(Body::OverLimit(size))) => Err(file_too_large(path, size)),
-        Some(Node::Link) => Err(link_in_plugin_error(path)),
-        Some(Node::Directory | Node::File(Body::Irrelevant)) | None => Err(corrupt(format!(
-            "{} is not a file of the plugin",
-            quote_name(path)
-        ))),
-    }
+        .map(|other| other.folder.as_str())
+        // The empty folder is the tree's root, which would claim every file.
+        .filter(|folder| !folder.is_empty() && *folder != chosen.folder)
+        .collect()
 }
 
 /// The only archive inside this one, which may contain the plugin.
@@ -379,24 +234,6 @@ fn take_inner_archive(
         bytes: take_file(&mut tree, &path)?,
         rockspecs,
     })
-}
-
-/// Whether a file beside the plugin may have been meant to be part of it.
-fn may_belong_to_plugin(path: &str, bare_dir: Option<&str>) -> bool {
-    if path::split_plugin_path(path).is_some() {
-        return false;
-    }
-    if path.ends_with(".lua") || path::is_native_library(path) || path::is_declaration(path) {
-        return true;
-    }
-
-    // In a bare plugin's folder, data files count too, but not those like README.md and LICENSE.
-    let name = path::file_name(path);
-    let is_metadata = [".md", ".rockspec", ".rock"]
-        .iter()
-        .any(|suffix| name.ends_with(suffix))
-        || !name.contains('.');
-    !is_metadata && bare_dir.is_some_and(|dir| path.starts_with(&search::join(dir, "")))
 }
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.

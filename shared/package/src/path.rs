@@ -69,6 +69,19 @@ pub(super) fn is_declaration(path: &str) -> bool {
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
 pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
+    let text = decode_relative_path(raw)?;
+    let parts: Vec<&str> = parts(text).filter(|part| *part != ".").collect();
+    if parts.contains(&"..") {
+        return Err(packing_error(
+            Code::PATH_ESCAPE,
+            format!("{} leads out of the archive", quote_name(text)),
+        ));
+    }
+    Ok(parts.join("/"))
+}
+
+/// Rejects a path that is too long, is absolute, or has unsafe characters.
+fn decode_relative_path(raw: &[u8]) -> Result<&str, Fault> {
     let name = || quote_name(&String::from_utf8_lossy(raw));
     if raw.len() > MAX_PATH {
         return Err(packing_error(
@@ -111,15 +124,7 @@ pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
             format!("{} has a control character in its name", name()),
         ));
     }
-
-    let parts: Vec<&str> = parts(text).filter(|part| *part != ".").collect();
-    if parts.contains(&"..") {
-        return Err(packing_error(
-            Code::PATH_ESCAPE,
-            format!("{} leads out of the archive", name()),
-        ));
-    }
-    Ok(parts.join("/"))
+    Ok(text)
 }
 
 /// Whether a link at `link` leads out of its archive or directory. Lexical: does not check what the
@@ -128,7 +133,8 @@ pub(super) fn leads_out(link: &str, target: &[u8]) -> bool {
     if target.starts_with(b"/") || target.contains(&0) || target.contains(&b'\\') {
         return true;
     }
-    let mut depth = link.split('/').count() - 1;
+    // How many directories below the root the walk is. It starts in the link's directory.
+    let mut depth = link.matches('/').count();
     for part in target.split(|b| *b == b'/') {
         match part {
             b"" | b"." => {}
@@ -153,8 +159,8 @@ pub(super) struct PluginPath<'a> {
 /// Splits a path around its `kong/plugins/NAME`; `None` if it has none near its beginning.
 pub(super) fn split_plugin_path(path: &str) -> Option<PluginPath<'_>> {
     const ROOT: &str = "kong/plugins/";
-    let mut start = 0;
-    for _ in 0..=MAX_ABOVE {
+    let after_slashes = path.match_indices('/').map(|(slash, _)| slash + 1);
+    for start in std::iter::once(0).chain(after_slashes.take(MAX_ABOVE)) {
         if let Some(inside) = path[start..].strip_prefix(ROOT) {
             let (name, rest) = inside.split_once('/').unwrap_or((inside, ""));
             return Some(PluginPath {
@@ -163,12 +169,11 @@ pub(super) fn split_plugin_path(path: &str) -> Option<PluginPath<'_>> {
                 rest,
             });
         }
-        start += path[start..].find('/')? + 1;
     }
     None
 }
 
-/// Like [`split_plugin_path`], for a path that starts at a Lua root.
+/// Like [`split_plugin_path`], but the path must begin with `kong/plugins`.
 pub(super) fn split_at_lua_root(path: &str) -> Option<PluginPath<'_>> {
     split_plugin_path(path).filter(|place| place.base_dir.is_empty())
 }

@@ -5,8 +5,10 @@
 //! a directory, an archive or a single file. A directory or an archive with a rockspec is read like
 //! a source rock.
 //!
-//! The rock is first read into a [`Tree`] in memory. A [`Listing`] then pairs the path at which
+//! The rock is first read into a [`Tree`] in memory. A *listing* then pairs the path at which
 //! each file is installed with its path in that tree.
+
+mod listing;
 
 use std::fs::{self, File};
 use std::io::Cursor;
@@ -15,13 +17,14 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{file_too_large, native_library_error, packing_error, quote_name, read_error};
+use super::error::{file_too_large, native_library_error, quote_name, read_error};
 use super::layout::{Search, SourceKind};
 use super::limits::MAX_UNPACKED;
-use super::path::{ENTRY_POINTS, plugin_of_entry_point};
-use super::rockspec::{COPIED_LUA_DIR, Evaluator, Rockspec, RockspecFile, version_key};
-use super::tree::{Body, Listing, Node, Tree, list_built_rock, list_files_below};
+use super::path::plugin_of_entry_point;
+use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
+use super::tree::{Body, Node, Tree, list_built_rock};
 use super::{archive, directory, path, vault};
+use listing::{list_entry_points, list_from_rockspec};
 
 /// Where LuaRocks looks for the modules of a rockspec that lists none.
 const MODULE_DIRS: [&str; 3] = ["src", "lua", "lib"];
@@ -143,25 +146,35 @@ pub(super) fn open(
         return Ok((tree, None));
     };
 
-    // A source rock has its rockspec at the top, and exactly one other entry there.
-    let is_rockspec_at_top = rockspec.dir.is_empty();
-    let sources = match top_level_entries(&tree)[..] {
-        [sources] if is_rockspec_at_top => sources.clone(),
-        _ => return Ok((tree, Some(rockspec))),
-    };
-
-    unpack_inner_archive(&mut tree, &sources, &mut unpack_budget)?;
-
-    // The rockspec's paths are relative to the unpacked sources, not to its own directory.
-    if let Ok(spec) = &mut rockspec.parsed {
-        spec.dir = sources_root(&tree, spec);
-        rockspec.dir.clone_from(&spec.dir);
-        if spec.autodetects_modules {
-            spec.modules = detect_modules(&tree, &spec.dir);
-            spec.autodetects_modules = false;
-        }
+    if let Some(sources) = find_sources_entry(&tree, &rockspec) {
+        unpack_inner_archive(&mut tree, &sources, &mut unpack_budget)?;
+        point_at_sources(&mut rockspec, &tree);
     }
     Ok((tree, Some(rockspec)))
+}
+
+/// A source rock has two entries at its top: the rockspec and the sources. Returns the name of the
+/// latter, or `None` for a tree of any other form.
+fn find_sources_entry(tree: &Tree, rockspec: &RockspecFile) -> Option<String> {
+    let is_rockspec_at_top = rockspec.dir.is_empty();
+    match top_level_entries(tree)[..] {
+        [sources] if is_rockspec_at_top => Some(sources.clone()),
+        _ => None,
+    }
+}
+
+/// Makes the paths of a source rock's rockspec relative to the unpacked sources. If it lists no
+/// modules, they are detected there.
+fn point_at_sources(rockspec: &mut RockspecFile, tree: &Tree) {
+    let Ok(spec) = &mut rockspec.parsed else {
+        return;
+    };
+    spec.dir = sources_root(tree, spec);
+    rockspec.dir.clone_from(&spec.dir);
+    if spec.autodetects_modules {
+        spec.modules = detect_modules(tree, &spec.dir);
+        spec.autodetects_modules = false;
+    }
 }
 
 /// If the entry `sources` is an archive, replaces the whole tree by the content of that archive.
@@ -290,78 +303,4 @@ fn detect_modules(tree: &Tree, root: &str) -> Vec<(String, String)> {
         }
     }
     modules
-}
-
-/// The handlers and schemas of all plugins.
-fn list_entry_points(tree: &Tree) -> Listing {
-    let mut listing = Listing::new();
-    for file in tree.nodes.keys() {
-        if let Some(place) = path::split_plugin_path(file)
-            && ENTRY_POINTS.contains(&place.rest)
-            && !path::is_in_ignored_dir(file)
-        {
-            listing.push((
-                format!("kong/plugins/{}/{}", place.name, place.rest),
-                file.clone(),
-            ));
-        }
-    }
-    listing
-}
-
-/// The files that a rockspec installs. Its modules must exist and be Lua. Its precompiled libraries
-/// and other files are listed only if they exist.
-fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
-    // The rockspec's build or hooks run commands, which kctl does not do here.
-    if let Some(refusal) = &spec.refusal {
-        return Err(refusal
-            .clone()
-            .hint("build it with luarocks, `luarocks pack` it, and give that rock"));
-    }
-    if let Some(module) = &spec.native {
-        let message = format!("its module {} is built from C", quote_name(module));
-        return Err(Fault::new(Code::NATIVE_NOT_ALLOWED, message).hint("build it with `luarocks build --pack-binary-rock`, and name that file with --allow-native"));
-    }
-
-    let bases = Search::new(tree, SourceKind::Archive).base_dirs(tree, spec);
-    let find_in_tree = |file: &str| {
-        bases
-            .iter()
-            .filter_map(|base| spec.resolve_path(base, file))
-            .find(|path| matches!(tree.nodes.get(path), Some(Node::File(_))))
-    };
-
-    let mut listing = Listing::new();
-    for (module, file) in spec.installed_modules() {
-        let Some(path) = find_in_tree(file) else {
-            let message = format!(
-                "the rockspec lists {}, which does not exist",
-                quote_name(file)
-            );
-            return Err(packing_error(Code::ROCKSPEC_MODULE_MISSING, message));
-        };
-        listing.push((module, path));
-    }
-
-    for (library, file) in &spec.libraries {
-        listing.extend(find_in_tree(file).map(|path| (library.clone(), path)));
-    }
-
-    // A file without a module name keeps its file name, and may be missing.
-    for file in spec
-        .unnamed_files
-        .iter()
-        .filter(|file| !file.ends_with('/'))
-    {
-        if let Some(path) = find_in_tree(file) {
-            listing.push((path::file_name(file).to_owned(), path));
-        }
-    }
-
-    // With `copy_directories = { "lua" }`, all files of that directory are installed too.
-    let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == COPIED_LUA_DIR);
-    if copies_lua_dir && let Some(dir) = spec.resolve_path(&spec.dir, "lua") {
-        listing.extend(list_files_below(tree, &format!("{dir}/")));
-    }
-    Ok(listing)
 }

@@ -46,6 +46,17 @@ fn lua_string(text: &str) -> String {
 }
 
 /// Returns the rockspec of a release. It expects the plugin's files below `kong/plugins/NAME`.
+///
+/// ```text
+/// package = "kong-plugin-auth"
+/// version = "1.0-1"
+/// source = { url = "file://kong-plugin-auth-1.0-1.tar.gz" }
+/// build = {
+///   type = "builtin",
+///   modules = { ["kong.plugins.auth.handler"] = "kong/plugins/auth/handler.lua" },
+///   install = { lua = { ["kong.plugins.auth.file0"] = "kong/plugins/auth/page.html" } },
+/// }
+/// ```
 pub fn write_rockspec(package: &Package) -> String {
     let non_lua_lines = install_lines(package);
     let install = if non_lua_lines.is_empty() {
@@ -178,7 +189,7 @@ pub fn write_rock(package: &Package) -> io::Result<Vec<u8>> {
 }
 
 /// A source rock (`src`) of a rockspec and its sources. It is not compressed, so that its digest in
-/// a lock does not depend on the version of a compressor.
+/// a lock file does not depend on the version of a compressor.
 ///
 /// # Errors
 /// A path that occurs twice.

@@ -14,11 +14,12 @@ use crate::{naming, path};
 /// How deep a bare plugin may lie: an archive's wrapping directory, and `src` or the like.
 const MAX_BARE_DEPTH: usize = 4;
 
-/// Which of the two files a folder has. The derived order ranks a handler above a schema.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Evidence {
-    has_handler: bool,
-    has_schema: bool,
+/// Which of the two files a folder has, from the weakest sign of a plugin to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    Schema,
+    Handler,
+    Both,
 }
 
 /// Finds the bare plugins of a source tree. `others` are the plugins that were already found, in
@@ -27,12 +28,9 @@ pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> V
     let mut folders = collect_evidence(tree, search);
     let min_evidence = if others.is_empty() {
         // A schema.lua alone is no plugin if there is a handler elsewhere.
-        folders.values().copied().max().unwrap_or_default()
+        folders.values().copied().max().unwrap_or(Evidence::Schema)
     } else {
-        Evidence {
-            has_handler: true,
-            has_schema: true,
-        }
+        Evidence::Both
     };
     folders.retain(|_, evidence| *evidence >= min_evidence);
 
@@ -70,20 +68,32 @@ fn collect_evidence<'t>(tree: &'t Tree, search: &'t Search) -> BTreeMap<&'t str,
         .filter(|file| path::split_plugin_path(file).is_none())
     {
         for entry_point in ENTRY_POINTS {
-            if let Some(prefix) = file.strip_suffix(entry_point)
-                && (prefix.is_empty() || prefix.ends_with('/'))
-                && depth(prefix) <= MAX_BARE_DEPTH
-            {
-                let evidence = folders.entry(prefix.trim_end_matches('/')).or_default();
-                if entry_point.starts_with("handler") {
-                    evidence.has_handler = true;
-                } else {
-                    evidence.has_schema = true;
-                }
+            let Some(folder) = folder_of_entry_point(file, entry_point) else {
+                continue;
+            };
+            let of_file = if entry_point.starts_with("handler") {
+                Evidence::Handler
+            } else {
+                Evidence::Schema
+            };
+            let of_folder = folders.entry(folder).or_insert(of_file);
+            if *of_folder != of_file {
+                *of_folder = Evidence::Both;
             }
         }
     }
     folders
+}
+
+/// Returns `auth` for the file `auth/handler.lua` and the entry point `handler.lua`. Returns `None`
+/// if the file has another name or lies too deep.
+fn folder_of_entry_point<'f>(file: &'f str, entry_point: &str) -> Option<&'f str> {
+    let prefix = file.strip_suffix(entry_point)?;
+    let is_whole_name = prefix.is_empty() || prefix.ends_with('/');
+    if !is_whole_name || depth(prefix) > MAX_BARE_DEPTH {
+        return None;
+    }
+    Some(prefix.trim_end_matches('/'))
 }
 
 /// Whether a symbolic link makes the folder a second name for another plugin's files.

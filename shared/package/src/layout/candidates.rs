@@ -8,20 +8,21 @@
 //! 2. In the directory that Kong expects: `kong/plugins/auth/handler.lua`.
 //! 3. *Bare*, that is, in any other folder: `auth/handler.lua`.
 
+mod listed;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::search::{
-    Search, depth, find_listed_file, have_same_files, is_at_or_above, parent, rockspec_sort_key,
-};
-use super::{bare, plugin_files};
+use super::search::{Search, depth, have_same_files, is_at_or_above, parent};
+use super::{bare, own_rockspec};
 use crate::error::{quote_name, quote_names};
 use crate::path::{self, ENTRY_POINTS, PluginPath};
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::Tree;
+use listed::find_listed;
 
 /// What decides which files are the plugin's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,14 +57,6 @@ impl Candidate {
     }
 }
 
-/// A plugin's file, as a rockspec lists it.
-struct ListedFile<'a> {
-    /// Where LuaRocks installs it below `kong/plugins/NAME`, e.g. `handler.lua`.
-    installed_path: String,
-    /// Its path in the rockspec, e.g. `src/handler.lua`.
-    source: &'a str,
-}
-
 /// Finds the plugins of all three kinds. `wanted` is the name that the user asked for.
 pub(super) fn find_all(
     tree: &Tree,
@@ -96,88 +89,9 @@ pub(super) fn find_for_rockspec(
 
     let candidates = find_listed(tree, search, &[rockspec]);
     if candidates.is_empty() {
-        return Err(plugin_files::explain_empty_rockspec(rockspec));
+        return Err(own_rockspec::explain_empty_rockspec(rockspec));
     }
     Ok(candidates)
-}
-
-/// Finds the plugins that rockspecs list and whose files are in the tree.
-fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
-    // In a built rock the files are already where the rockspec placed them.
-    if tree.is_built_rock() {
-        return Vec::new();
-    }
-
-    // Rockspecs of old versions often stay beside the current one. The newest comes first, so that
-    // its plugins supersede theirs.
-    let mut rockspecs = rockspecs.to_vec();
-    rockspecs.sort_by_cached_key(|rockspec| rockspec_sort_key(rockspec));
-
-    let mut candidates: Vec<Candidate> = Vec::new();
-    for rockspec in rockspecs {
-        let names: BTreeSet<&str> = rockspec.plugins().collect();
-        let mut plugins: Vec<Candidate> = names
-            .into_iter()
-            .filter_map(|name| locate_plugin(tree, search, rockspec, name))
-            .collect();
-        plugins.retain(|plugin| !candidates.iter().any(|earlier| supersedes(earlier, plugin)));
-        candidates.extend(plugins);
-    }
-    candidates
-}
-
-/// Whether plugins from two rockspecs are versions of the same sources, so that only `earlier`
-/// counts.
-fn supersedes(earlier: &Candidate, later: &Candidate) -> bool {
-    let is_same_package = package_name(earlier) == package_name(later);
-    earlier.source_root == later.source_root && (earlier.name == later.name || is_same_package)
-}
-
-fn package_name(candidate: &Candidate) -> Option<String> {
-    Some(candidate.rockspec.as_ref()?.package.to_lowercase())
-}
-
-/// Finds the files that a rockspec lists for the plugin `name`; `None` if no entry point is there.
-fn locate_plugin(
-    tree: &Tree,
-    search: &Search,
-    rockspec: &Rockspec,
-    name: &str,
-) -> Option<Candidate> {
-    let files: Vec<ListedFile> = rockspec
-        .files(name)
-        .map(|(installed_path, source)| ListedFile {
-            installed_path,
-            source,
-        })
-        .collect();
-    let source_root = find_source_root(tree, search, rockspec, &files)?;
-    let (entry_point, entry_path) = find_entry_point(tree, rockspec, &source_root, &files)?;
-    let folder = plugin_folder(&entry_path, entry_point);
-
-    // The folder is taken as a whole if it looks as Kong expects, except perhaps for its name.
-    let is_in_kong_plugins =
-        path::split_plugin_path(&entry_path).is_some_and(|place| place.rest == entry_point);
-    let renames_a_file = files.iter().any(|file| {
-        find_listed_file(tree, rockspec, &source_root, file.source)
-            .is_some_and(|tree_path| is_renamed(&tree_path, folder, &file.installed_path))
-    });
-    let layout = if is_in_kong_plugins && !renames_a_file {
-        Layout::KongPlugins
-    } else {
-        Layout::Listed
-    };
-
-    Some(Candidate {
-        name: name.to_owned(),
-        layout,
-        folder: folder.to_owned(),
-        source_root: source_root.clone(),
-        rockspec: Some(Rockspec {
-            dir: source_root,
-            ..rockspec.clone()
-        }),
-    })
 }
 
 /// The folder of the plugin whose `entry_point` comes from the file at `tree_path`. It is `src` for
@@ -187,56 +101,6 @@ fn plugin_folder<'a>(tree_path: &'a str, entry_point: &str) -> &'a str {
         Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
         _ => parent(tree_path),
     }
-}
-
-/// Whether a file lies in the plugin's `folder`, but is installed under another name.
-fn is_renamed(tree_path: &str, folder: &str, installed_path: &str) -> bool {
-    tree_path
-        .strip_prefix(folder)
-        .is_some_and(|rest| rest.strip_prefix('/') != Some(installed_path))
-}
-
-/// Finds the directory that the rockspec's paths are relative to. The rockspec does not say it:
-/// `luarocks make` uses the directory that it runs in.
-fn find_source_root(
-    tree: &Tree,
-    search: &Search,
-    rockspec: &Rockspec,
-    files: &[ListedFile],
-) -> Option<String> {
-    let nearby_dirs = search.base_dirs(tree, rockspec);
-    let ancestors = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
-        (!dir.is_empty()).then(|| parent(dir))
-    });
-    for dir in nearby_dirs.iter().map(String::as_str).chain(ancestors) {
-        let has_all_files = files
-            .iter()
-            .all(|file| find_listed_file(tree, rockspec, dir, file.source).is_some());
-        if has_all_files {
-            return Some(dir.to_owned());
-        }
-    }
-
-    // An entry point is enough to find the plugin. Missing files are reported if it is picked.
-    nearby_dirs
-        .into_iter()
-        .find(|dir| find_entry_point(tree, rockspec, dir, files).is_some())
-}
-
-/// The first listed entry point that exists below `root`, and its path in the tree.
-fn find_entry_point(
-    tree: &Tree,
-    rockspec: &Rockspec,
-    root: &str,
-    files: &[ListedFile],
-) -> Option<(&'static str, String)> {
-    ENTRY_POINTS.into_iter().find_map(|entry_point| {
-        let file = files
-            .iter()
-            .find(|file| file.installed_path == entry_point)?;
-        let tree_path = find_listed_file(tree, rockspec, root, file.source)?;
-        Some((entry_point, tree_path))
-    })
 }
 
 /// Finds the plugins in directories named `kong/plugins/NAME`, except the `listed` ones.
@@ -278,7 +142,8 @@ fn is_already_listed(
     wanted: Option<&PluginName>,
 ) -> bool {
     if listed.iter().any(|other| other.name == place.name) {
-        // A rockspec decides which copy counts, but only within its own sources.
+        // A rockspec lists a plugin of this name. It hides other copies within its own sources: a
+        // rockspec for `v1/` hides `v1/build/kong/plugins/auth`, but not `v2/kong/plugins/auth`.
         return listed.iter().any(|other| {
             other.name == place.name && is_at_or_above(&other.source_root, place.base_dir)
         });
@@ -291,7 +156,8 @@ fn is_already_listed(
     is_listed_under_other_name && !is_wanted
 }
 
-/// Chooses the wanted plugin, or the only one; `None` if there are no candidates.
+/// Chooses the wanted plugin, or the only one; `None` if there are no candidates. Without `wanted`,
+/// all candidates must have the same name.
 ///
 /// # Errors
 /// `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
@@ -300,21 +166,21 @@ pub(super) fn pick<'c>(
     all: &'c [Candidate],
     wanted: Option<&PluginName>,
 ) -> Result<Option<&'c Candidate>, Fault> {
-    // A bare plugin can have any name.
-    if let [only] = all
-        && only.layout == Layout::Bare
-    {
-        return Ok(Some(only));
+    match all {
+        [] => return Ok(None),
+        // A bare plugin has no name of its own, so a single one matches any wanted name.
+        [only] if only.layout == Layout::Bare => return Ok(Some(only)),
+        _ => {}
     }
+    let Some(wanted) = wanted else {
+        return pick_among_copies(tree, all.iter().collect());
+    };
 
-    let matches: Vec<&Candidate> = all
+    let copies: Vec<&Candidate> = all
         .iter()
-        .filter(|candidate| wanted.is_none_or(|wanted| candidate.is_called(wanted.as_str())))
+        .filter(|candidate| candidate.is_called(wanted.as_str()))
         .collect();
-    if let Some(wanted) = wanted
-        && matches.is_empty()
-        && !all.is_empty()
-    {
+    if copies.is_empty() {
         let names: BTreeSet<&str> = all
             .iter()
             .map(|candidate| candidate.name.as_str())
@@ -324,10 +190,7 @@ pub(super) fn pick<'c>(
             Fault::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none")
         );
     }
-
-    // All matches are copies of one plugin: without `wanted`, the caller has already ruled out
-    // different names.
-    pick_among_copies(tree, matches)
+    pick_among_copies(tree, copies)
 }
 
 /// Chooses the copy of a plugin that is nearest to the root, because those in examples and test

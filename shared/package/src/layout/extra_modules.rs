@@ -30,7 +30,7 @@ pub(super) struct Source<'a> {
     pub files: &'a Files,
     /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` in other layouts.
     pub root: Option<&'a str>,
-    /// The directory around the plugin's folder. Images copy it to `kong/plugins`.
+    /// The directory around the plugin's folder. It stands for `kong/plugins`, whatever its name.
     pub plugins_dir: &'a str,
 }
 
@@ -105,41 +105,60 @@ impl<'t> Source<'t> {
 
     /// The modules in the rock or rockspec, without the plugin's own and those of other plugins.
     fn find_declared(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
-        let mut modules = Candidates::new();
-        if self.tree.is_built_rock() {
-            for (module, tree_path) in list_built_rock(self.tree) {
-                if path::module_stem(&module).is_some()
-                    && let Some(file) = self.file(tree_path)
-                {
-                    modules.insert(module, file);
-                }
-            }
+        let modules = if self.tree.is_built_rock() {
+            self.find_in_built_rock()
         } else if let Some(spec) = spec {
-            let bases = search.base_dirs(self.tree, spec);
-            let libraries = spec
-                .libraries
-                .iter()
-                .map(|(path, file)| (path.clone(), file.as_str()));
-            for (module, source) in spec.installed_modules().chain(libraries) {
-                if let Some(file) = bases
-                    .iter()
-                    .find_map(|base| self.file(spec.resolve_path(base, source)?))
-                {
-                    modules.insert(module, file);
-                }
+            self.find_in_rockspec(search, spec)
+        } else {
+            Candidates::new()
+        };
+        self.without_plugin_files(modules)
+    }
+
+    fn find_in_built_rock(&self) -> Candidates<'t> {
+        let mut modules = Candidates::new();
+        for (module, tree_path) in list_built_rock(self.tree) {
+            if path::module_stem(&module).is_some()
+                && let Some(file) = self.file(tree_path)
+            {
+                modules.insert(module, file);
             }
         }
+        modules
+    }
 
-        // Drop the files of all plugins. A `kong/plugins/NAME` without a handler or schema is no
-        // plugin, but a folder of shared modules.
+    fn find_in_rockspec(&self, search: &Search, spec: &Rockspec) -> Candidates<'t> {
+        // The rockspec's paths may be relative to any of these directories.
+        let bases = search.base_dirs(self.tree, spec);
+        let libraries = spec
+            .libraries
+            .iter()
+            .map(|(path, file)| (path.clone(), file.as_str()));
+
+        let mut modules = Candidates::new();
+        for (module, source) in spec.installed_modules().chain(libraries) {
+            if let Some(file) = bases
+                .iter()
+                .find_map(|base| self.file(spec.resolve_path(base, source)?))
+            {
+                modules.insert(module, file);
+            }
+        }
+        modules
+    }
+
+    /// Drops the files of all plugins. A `kong/plugins/NAME` without a handler or schema is no
+    /// plugin, but a folder of shared modules.
+    fn without_plugin_files(&self, mut modules: Candidates<'t>) -> Candidates<'t> {
         let mut plugin_names: BTreeSet<String> = modules
             .keys()
             .filter_map(|module| plugin_of_entry_point(module))
             .map(str::to_owned)
             .collect();
         plugin_names.insert(self.plugin.to_string());
-        modules.retain(|module, _| {
-            path::split_at_lua_root(module).is_none_or(|place| !plugin_names.contains(place.name))
+        modules.retain(|module, _| match path::split_at_lua_root(module) {
+            Some(place) => !plugin_names.contains(place.name),
+            None => true,
         });
         modules
     }
@@ -156,10 +175,11 @@ impl<'t> Source<'t> {
             .collect();
         while let Some(source) = unscanned.pop() {
             for module in Scan::of(source).modules() {
-                if let Some(path) = self.find_or_add_module(module, candidates)
-                    && required.insert(path.clone())
-                    && path.ends_with(".lua")
-                {
+                let Some(path) = self.find_or_add_module(module, candidates) else {
+                    continue;
+                };
+                let is_new = required.insert(path.clone());
+                if is_new && path.ends_with(".lua") {
                     unscanned.push(candidates[&path].bytes);
                 }
             }

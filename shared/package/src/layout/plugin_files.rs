@@ -1,4 +1,4 @@
-//! Lists the files of the plugin that was chosen from a source tree, and finds its rockspec.
+//! Lists the files of the plugin that was chosen from a source tree.
 //!
 //! [`list_sources`] depends on the plugin's [`Layout`]:
 //!
@@ -9,14 +9,12 @@
 //! A [`Listing`] pairs two paths of each file: `installed_path` is its place below
 //! `kong/plugins/NAME`, e.g. `handler.lua`; `tree_path` is where it is now, e.g. `src/handler.lua`.
 
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::RockspecVersion;
 use super::candidates::{Candidate, Layout};
-use super::search::{self, Search, is_at_or_above, join, parent};
+use super::own_rockspec::{find_rockspec, missing_module_error};
+use super::search::{self, Search, join};
 use crate::DECLARATION_FILE;
-use crate::error::{packing_error, quote_name};
 use crate::path;
 use crate::path::ENTRY_POINTS;
 use crate::rockspec::{Rockspec, RockspecFile};
@@ -47,28 +45,7 @@ pub(super) fn list_sources(
 ) -> Result<PluginSources, Fault> {
     let Candidate { name, folder, .. } = chosen;
     match (chosen.layout, &chosen.rockspec) {
-        (Layout::KongPlugins, known_rockspec) => {
-            let base_dir = path::split_plugin_path(folder)
-                .map_or("", |place| place.base_dir)
-                .to_owned();
-            let rockspec = match known_rockspec {
-                Some(spec) => Some(spec),
-                None => find_rockspec(rockspecs, name, &base_dir)?,
-            };
-            let mut list = list_all_files(tree, folder);
-            // A built rock keeps its compiled modules apart, below `lib`.
-            if tree.is_built_rock() {
-                list.extend(list_all_files(tree, &format!("lib/kong/plugins/{name}")));
-            }
-            if let Some(spec) = rockspec {
-                add_listed_files(tree, search, spec, name, &mut list)?;
-            }
-            Ok(PluginSources {
-                list,
-                rockspec: rockspec.cloned(),
-                base_dir,
-            })
-        }
+        (Layout::KongPlugins, _) => list_in_kong_plugins(tree, search, rockspecs, chosen),
         (Layout::Listed, Some(spec)) => {
             let list = list_from_rockspec(tree, search, spec, name)?;
             Ok(PluginSources {
@@ -86,6 +63,35 @@ pub(super) fn list_sources(
             })
         }
     }
+}
+
+fn list_in_kong_plugins(
+    tree: &Tree,
+    search: &Search,
+    rockspecs: &[RockspecFile],
+    chosen: &Candidate,
+) -> Result<PluginSources, Fault> {
+    let Candidate { name, folder, .. } = chosen;
+    let base_dir = path::split_plugin_path(folder)
+        .map_or("", |place| place.base_dir)
+        .to_owned();
+    let rockspec = match &chosen.rockspec {
+        Some(spec) => Some(spec),
+        None => find_rockspec(rockspecs, name, &base_dir)?,
+    };
+    let mut list = list_all_files(tree, folder);
+    // A built rock keeps its compiled modules apart, below `lib`.
+    if tree.is_built_rock() {
+        list.extend(list_all_files(tree, &format!("lib/kong/plugins/{name}")));
+    }
+    if let Some(spec) = rockspec {
+        add_listed_files(tree, search, spec, name, &mut list)?;
+    }
+    Ok(PluginSources {
+        list,
+        rockspec: rockspec.cloned(),
+        base_dir,
+    })
 }
 
 /// All files and links below `root`, except dotfiles.
@@ -107,112 +113,6 @@ fn list_code_files(tree: &Tree, root: &str) -> Listing {
         (is_code || is_link) && !path::is_in_ignored_dir(installed_path)
     });
     list
-}
-
-/// Finds the rockspec of a plugin whose handler no rockspec lists. Skips rockspecs that list only
-/// other modules: they belong to a library or another plugin.
-///
-/// # Errors
-/// The error of an unreadable rockspec that may be the plugin's.
-fn find_rockspec<'r>(
-    rockspecs: &'r [RockspecFile],
-    plugin: &str,
-    base_dir: &str,
-) -> Result<Option<&'r Rockspec>, Fault> {
-    let specs = rockspecs.iter().filter_map(RockspecFile::spec);
-
-    // First choice: it lists some module of the plugin. It lies above the plugin, either directly
-    // or in a folder such as `rockspecs/`.
-    let with_modules = specs
-        .clone()
-        .filter(|spec| spec.lists_plugin(plugin))
-        .filter(|spec| {
-            is_at_or_above(&spec.dir, base_dir) || is_at_or_above(parent(&spec.dir), base_dir)
-        })
-        .min_by_key(|spec| search::rockspec_sort_key(spec));
-
-    // Second choice: it lies above the plugin and lists no modules at all.
-    let without_modules = specs
-        .filter(|spec| is_at_or_above(&spec.dir, base_dir) && spec.lists_no_modules())
-        .min_by_key(|spec| search::rockspec_sort_key(spec));
-    if let Some(spec) = with_modules.or(without_modules) {
-        return Ok(Some(spec));
-    }
-
-    // An unreadable rockspec above the plugin might have been one of these.
-    let first_error = rockspecs
-        .iter()
-        .filter(|file| is_at_or_above(&file.dir, base_dir))
-        .find_map(|file| file.parsed.as_ref().err());
-    match first_error {
-        // `ROCKSPEC_UNREAD` only means that this process has no Lua.
-        Some(error) if error.code != Code::ROCKSPEC_UNREAD => Err(error.clone()),
-        _ => Ok(None),
-    }
-}
-
-/// Finds the plugin's version in its own `rockspec`, or else in the only one that may be its own.
-pub(super) fn find_version(
-    rockspecs: &[RockspecFile],
-    rockspec: Option<&Rockspec>,
-    plugin: &str,
-    base_dir: &str,
-) -> Option<RockspecVersion> {
-    if let Some(spec) = rockspec
-        && spec.lists_plugin(plugin)
-    {
-        return Some(RockspecVersion {
-            version: spec.release_version()?,
-            lists_plugin: true,
-        });
-    }
-
-    // A rockspec that is unreadable or lists nothing may still be the plugin's. Old rockspecs often
-    // stay beside the current one, so the version is certain only if there is a single one.
-    let possible_specs: Vec<_> = rockspecs
-        .iter()
-        .filter(|file| {
-            is_at_or_above(&file.dir, base_dir)
-                && file.spec().is_none_or(Rockspec::lists_no_modules)
-        })
-        .collect();
-    let [only] = possible_specs[..] else {
-        return None;
-    };
-    Some(RockspecVersion {
-        version: only.release_version()?,
-        lists_plugin: false,
-    })
-}
-
-/// Explains a tree in which no plugin was found, if one of its rockspecs cannot be read or needs
-/// commands to make the files.
-pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
-    rockspecs.iter().find_map(|file| match &file.parsed {
-        Ok(spec) => spec.refusal.clone(),
-        Err(error) if error.code == Code::ROCKSPEC_UNREAD => None,
-        Err(error) => Some(error.clone()),
-    })
-}
-
-/// The error for a rockspec that the user named, if none of its plugins is in the tree.
-pub(super) fn explain_empty_rockspec(spec: &Rockspec) -> Fault {
-    if let Some(refusal) = &spec.refusal {
-        return refusal.clone();
-    }
-
-    let first_plugin = spec.plugins().next();
-    let first_file = first_plugin.and_then(|name| spec.files(name).next());
-    match first_file {
-        Some((_, file)) => missing_module_error(spec, file),
-        None => {
-            let message = format!("{}.rockspec lists no plugin's handler", spec.stem);
-            Fault::new(Code::NO_PLUGIN_FOUND, message).hint(
-                "give a plugin's rockspec or its directory; \
-                 a library goes after the plugin that needs it",
-            )
-        }
-    }
 }
 
 /// Adds to the files of `kong/plugins/NAME` those that the rockspec takes from elsewhere.
@@ -335,13 +235,4 @@ fn as_init_file(installed_path: &str) -> String {
             .strip_suffix(".lua")
             .unwrap_or(installed_path)
     )
-}
-
-fn missing_module_error(spec: &Rockspec, file: &str) -> Fault {
-    let message = format!(
-        "{}.rockspec lists {}, which does not exist",
-        spec.stem,
-        quote_name(file)
-    );
-    packing_error(Code::ROCKSPEC_MODULE_MISSING, message)
 }

@@ -72,7 +72,8 @@ impl Search {
         // Keep only the newest rockspecs of each folder.
         for folder in folders.values_mut() {
             folder.sort_by_cached_key(|(path, _)| version_key(path));
-            folder.drain(..folder.len().saturating_sub(MAX_ROCKSPECS));
+            let excess = folder.len().saturating_sub(MAX_ROCKSPECS);
+            folder.drain(..excess);
         }
         let all = folders.into_values().flatten().take(MAX_ALL_ROCKSPECS);
         all.map(|(path, bytes)| RockspecFile::read(path, bytes, lua))

@@ -1,42 +1,41 @@
 //! `kctl plugin export`: writes plugins as a plain Lua tree, which Kong loads without kctl.
 //!
-//! It gets the releases as an install would, or from the cluster. All checks come before the first
-//! write.
+//! The command usually runs while a container *image* is built. This file gets the releases, from
+//! sources or from the cluster, and lints them. [`finish`] tests them in Kong and writes them.
 //!
 //! The *lock* is the file that records which rocks were chosen, so that a later run gets the same.
 
 mod check;
 mod env_file;
+mod finish;
 pub(super) mod image;
 mod servers;
+mod target;
 pub(super) mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_kong::environment::variable;
 use kctl_package::{KnownKong, LoadedPackage, Package, go};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, PluginView};
 use kctl_source::{Destination, Options, PUBLIC_SERVER};
-use serde::Serialize;
 
 use super::change::group_name;
 use super::install::{self, ResolvedPlugin};
-use super::machine_kong::unless_interrupted;
 use super::source::NewLock;
 use super::{catalogue, release, sign};
 use crate::cli::ExportArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Printer, prefix_lines};
+use crate::output::Printer;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
 pub(super) use check::check_no_conflicts;
-use tree::{Target, Tree};
+use finish::test_and_write;
+use target::Target;
 
 /// A release to export.
 pub(super) struct Release {
@@ -47,29 +46,12 @@ pub(super) struct Release {
     pub set_nginx: bool,
 }
 
-#[derive(Serialize)]
-struct ExportOutput<'a> {
-    directory: &'a PathBuf,
-    plugins: Vec<PluginOutput>,
-    /// The content of kong.env.
-    environment: &'a BTreeMap<String, String>,
-    /// The version of the Kong that loaded the plugins; `None` if none did.
-    tested_with: Option<String>,
-}
-
-#[derive(Serialize)]
-struct PluginOutput {
-    name: String,
-    version: String,
-    digest: String,
-}
-
-/// The destination of an export: a container image with one of these Kongs and no other plugins.
-struct TargetImage {
+/// The image as the dependency solver sees it: it has one of these Kongs, and no other plugins.
+struct ImageDestination {
     kongs: Vec<KnownKong>,
 }
 
-impl Destination for TargetImage {
+impl Destination for ImageDestination {
     async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
         Ok(self.kongs.clone())
     }
@@ -103,59 +85,27 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let kong = LocalKong::find(args.linter.kong).await;
     let target_kong = check::choose_kong(kong.as_ref(), args.linter.kong)
         .unwrap_or(KnownKong::of_line(KnownKong::NEWEST));
-    let image = TargetImage {
+    let destination = ImageDestination {
         kongs: vec![target_kong],
     };
 
+    let mut plugins = pack_sources(args, &destination).await?;
+    // One lock covers the whole command, and one of the plugins carries it.
+    let new_lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let mut releases = Vec::new();
-    let mut new_lock = None;
-    let options = Options {
-        takes_all_plugins: args.source.single_plugin_option().is_none(),
-        ..args.source.options()
-    };
-    let mut resolved = install::resolve(
-        args.source.request_with(options)?,
-        &image,
-        args.source.single_plugin_option(),
-    )
-    .await?;
-    warn_of_skipped_executables(&resolved);
-    forget_files_packed_elsewhere(&mut resolved);
-    for ResolvedPlugin {
-        source,
-        mut loaded,
-        lock,
-    } in resolved
-    {
-        // A plugin in Go may take its priority from an environment variable. If this machine has a
-        // Kong, the command probably runs in the image's build, and so sees the right value.
-        if kong.is_some() {
-            loaded.package = servers::keep_priority(loaded.package)?;
-        }
-        install::print_contents("packed", &loaded.package);
-        let given_signature_file = None;
-        let signature = sign::find_signature(given_signature_file, &source, &loaded.package)?;
-        let mut signatures = BTreeSet::new();
-        if !signature.is_empty() {
-            signatures.insert(signature);
-        }
-        releases.push(Release {
-            set_nginx: !loaded.package.nginx_settings()?.is_empty(),
-            loaded,
-            signatures,
-        });
-        new_lock = new_lock.or(lock);
+    for plugin in plugins {
+        releases.push(prepare_release(plugin, kong.as_ref())?);
     }
 
     // With `--provided`, the image has libraries whose modules kctl does not know.
-    let has_provided = !args.source.rocks.provided.is_empty()
+    let image_has_libraries = !args.source.rocks.provided.is_empty()
         || new_lock.as_ref().is_some_and(NewLock::has_provided);
     check::check_releases(
         &releases,
         &args.linter,
-        &image.kongs,
+        &destination.kongs,
         &target.image,
-        has_provided,
+        image_has_libraries,
     )?;
     test_and_write(
         printer,
@@ -166,6 +116,42 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         new_lock.as_ref(),
     )
     .await
+}
+
+/// Packs all plugins of the sources, unless an option such as `--name` is about a single plugin.
+async fn pack_sources(args: &ExportArgs, destination: &ImageDestination) -> Outcome<Vec<ResolvedPlugin>> {
+    let single_plugin_option = args.source.single_plugin_option();
+    let request = args.source.request_with(Options {
+        takes_all_plugins: single_plugin_option.is_none(),
+        ..args.source.options()
+    })?;
+    let mut plugins = install::resolve(request, destination, single_plugin_option).await?;
+    warn_of_skipped_executables(&plugins);
+    forget_files_packed_elsewhere(&mut plugins);
+    Ok(plugins)
+}
+
+/// Completes a packed plugin with its priority and its signature, and prints its summary.
+fn prepare_release(plugin: ResolvedPlugin, kong: Option<&LocalKong>) -> Outcome<Release> {
+    let mut loaded = plugin.loaded;
+    // A plugin in Go may take its priority from an environment variable. If this machine has a
+    // Kong, the command probably runs in the image's build, and so sees the right value.
+    if kong.is_some() {
+        loaded.package = servers::keep_priority(loaded.package)?;
+    }
+    install::print_contents("packed", &loaded.package);
+
+    let given_signature_file = None;
+    let signature = sign::find_signature(given_signature_file, &plugin.source, &loaded.package)?;
+    let mut signatures = BTreeSet::new();
+    if !signature.is_empty() {
+        signatures.insert(signature);
+    }
+    Ok(Release {
+        set_nginx: !loaded.package.nginx_settings()?.is_empty(),
+        loaded,
+        signatures,
+    })
 }
 
 /// Each package lists the files of its source that it left out, for a warning. This drops those
@@ -234,8 +220,8 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
         Some(kong) => vec![kong],
         None => group_kongs(ctx, group).await?,
     };
-    let has_provided = false;
-    check::check_releases(&releases, &args.linter, &kongs, &target.image, has_provided)?;
+    let image_has_libraries = false;
+    check::check_releases(&releases, &args.linter, &kongs, &target.image, image_has_libraries)?;
     let lock = None;
     test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), lock).await
 }
@@ -265,6 +251,7 @@ async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<
     })
 }
 
+/// Warns of the plugins that were installed by hand, which a node lists as `found`.
 fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
     let unmanaged: BTreeSet<_> = nodes
         .iter()
@@ -277,146 +264,4 @@ fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
             Vec::from_iter(unmanaged).join(", ")
         );
     }
-}
-
-/// Tests the releases in this machine's Kong, if it has one. Then writes the export and the lock.
-async fn test_and_write(
-    printer: &Printer,
-    args: &ExportArgs,
-    target: &Target,
-    releases: &[Release],
-    kong: Option<&LocalKong>,
-    lock: Option<&NewLock>,
-) -> Outcome {
-    let tree = Tree::of(releases, args.socket_dir.as_deref())?;
-    let settings = tree.settings(&target.lua_dir, &target.image)?;
-    ensure_no_needed_plugin_is_dropped(target, &tree)?;
-    announce_changes(target, &tree, releases, &settings);
-    // Compiled libraries are checked against this machine, which stands for the image only if it
-    // has a Kong.
-    if kong.is_some() {
-        check::ensure_libraries_fit(releases)?;
-    }
-    if let Some(lock) = lock {
-        lock.ensure_writable()?;
-    }
-
-    let tested_with = match kong {
-        Some(kong) => unless_interrupted(kong.test(&tree, &target.image, args.preflight)).await?,
-        None => None,
-    };
-    if tested_with.is_none() {
-        eprintln!(
-            "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
-        );
-    }
-
-    for plugin in tree.go_plugins() {
-        eprintln!(
-            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its \
-             workers, so the first requests get 500, or pass without the plugin before Kong 3.8"
-        );
-    }
-
-    let environment = settings
-        .into_iter()
-        .map(|(key, value)| (variable(&key), value))
-        .collect();
-    target.write(&tree, &environment)?;
-    if let Some(lock) = lock {
-        lock.save()?;
-    }
-
-    print_result(printer, args, releases, &environment, tested_with)
-}
-
-/// Fails if the export would delete the image's only copy of a plugin that its Kong loads.
-fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Result<(), Fault> {
-    let Target { image, lua_dir, .. } = target;
-    for plugin in target.list_dropped(tree) {
-        let is_listed = image.plugins().contains(&plugin.as_str());
-        let has_other_copy = image
-            .find_plugin(plugin.as_str())
-            .is_some_and(|dir| !dir.starts_with(lua_dir));
-        if is_listed && !has_other_copy {
-            let message = format!(
-                "the export would delete {plugin} of an earlier one, but Kong's `plugins` names it"
-            );
-            return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(
-                "to keep it, name another directory with --to; or take it out of KONG_PLUGINS",
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Says what the export deletes, replaces and extends.
-fn announce_changes(
-    target: &Target,
-    tree: &Tree<'_>,
-    releases: &[Release],
-    settings: &BTreeMap<String, String>,
-) {
-    let Target { image, lua_dir, .. } = target;
-    for plugin in target.list_dropped(tree) {
-        eprintln!("▲ deletes    {plugin} of the earlier export");
-    }
-
-    for release in releases {
-        if let Some(copy) = image.describe_replaced(&release.loaded.package.plugin, lua_dir) {
-            eprintln!("▲ replaces   {copy}");
-        }
-    }
-    let modules = BTreeSet::from_iter(
-        releases
-            .iter()
-            .flat_map(|release| image.list_replaced_modules(&release.loaded.package, lua_dir)),
-    );
-    if !modules.is_empty() {
-        eprintln!(
-            "▲ replaces   the image's {}, also for its other plugins",
-            Vec::from_iter(modules).join(", ")
-        );
-    }
-    let extended = Vec::from_iter(
-        settings
-            .keys()
-            .filter(|key| image.get(key).is_some() && !key.starts_with("pluginserver_")),
-    );
-    if !extended.is_empty() {
-        eprintln!("✔ adds to    the image's {}", join_names(&extended));
-    }
-}
-
-fn print_result(
-    printer: &Printer,
-    args: &ExportArgs,
-    releases: &[Release],
-    environment: &BTreeMap<String, String>,
-    tested_with: Option<String>,
-) -> Outcome {
-    let plugins = releases
-        .iter()
-        .map(|release| &release.loaded.package)
-        .map(|package| PluginOutput {
-            name: package.plugin.to_string(),
-            version: package.version.clone(),
-            digest: package.digest().to_string(),
-        })
-        .collect();
-    let output = ExportOutput {
-        directory: &args.to,
-        plugins,
-        environment,
-        tested_with,
-    };
-    printer.print_data(&output, &args.to.display().to_string(), || {
-        let count = plural::count(releases.len(), "plugin");
-        let file = args.to.join(env_file::ENVIRONMENT_FILE);
-        let variables = prefix_lines("  ", env_file::format_assignments(environment));
-        format!(
-            "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
-            file.display()
-        )
-    })
 }

@@ -86,16 +86,16 @@ pub async fn roll_out_checked(
     lock: Option<NewLock>,
     options: &InstallOptions,
 ) -> Outcome {
-    if !options.flow.dry_run {
+    let dry_run = options.flow.dry_run;
+    if !dry_run {
         if let Some(lock) = &lock {
             lock.ensure_writable()?;
         }
         check_go_plugins(ctx, plugins, options).await?;
         upload(ctx, plugins).await?;
     }
-    let dry_run = options.flow.dry_run;
     let accepted = match start(ctx, plugins, options, dry_run).await {
-        // A prune has come between the upload and the start.
+        // The cluster has pruned the artifact since its upload, so upload it again.
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND && !dry_run => {
             upload(ctx, plugins).await?;
             start(ctx, plugins, options, dry_run).await?
@@ -104,23 +104,26 @@ pub async fn roll_out_checked(
     };
     let outcome = follow(ctx, accepted, plugins, options).await;
 
+    if dry_run {
+        return outcome;
+    }
     if let Some(lock) = lock
-        && !options.flow.dry_run
+        && should_save_lock(ctx, &outcome, &options.request.group, plugins).await
     {
-        // Write the lock file only if the group has these releases, or may still get them.
-        let should_save = match outcome {
-            // A partial success ends with this error too, so ask the group what it has.
-            Err(CliError::OperationFailed) => {
-                group_has_releases(ctx, &options.request.group, plugins).await
-            }
-            // After any other error, such as a timeout, the operation may still succeed.
-            Ok(()) | Err(_) => true,
-        };
-        if should_save {
-            lock.save()?;
-        }
+        lock.save()?;
     }
     outcome
+}
+
+/// The lock file is written only if the group has these releases, or may still get them.
+async fn should_save_lock(ctx: &CommandContext, outcome: &Outcome, group: &str, plugins: &[CheckedPlugin]) -> bool {
+    match outcome {
+        Ok(()) => true,
+        // A partial success ends with this error too, so ask the group what it has.
+        Err(CliError::OperationFailed) => group_has_releases(ctx, group, plugins).await,
+        // After any other error, such as a timeout, the operation may still succeed.
+        Err(_) => true,
+    }
 }
 
 /// Checks with a dry run that each Go plugin is built for the architectures of all nodes. This
@@ -165,7 +168,8 @@ pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(
     upload_as(ctx, plugins, provisional).await
 }
 
-/// Uploads the artifacts. After a `provisional` upload, other files may still take that version.
+/// Uploads the artifacts. A normal upload binds each version to its files. A `provisional` one
+/// does not, so the user may later upload corrected files under the same version.
 async fn upload_as(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
@@ -213,28 +217,7 @@ pub async fn start(
     } else {
         options.request.request_id.clone()
     };
-    let request = |CheckedPlugin { package, signature }: &CheckedPlugin| InstallRequest {
-        plugin: package.plugin.to_string(),
-        digest: package.digest().to_string(),
-        version: package.version.clone(),
-        signature: signature.clone(),
-        set_nginx: options.sets_nginx(package.plugin.as_str()),
-        allow_shadow: options.allows_shadow(package.plugin.as_str()),
-        drop_values: options.drop_values.contains(package.plugin.as_str()),
-        // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
-        architectures: if dry_run {
-            package
-                .architectures()
-                .into_iter()
-                .map(Into::into)
-                .collect()
-        } else {
-            Vec::new()
-        },
-        request_id: request_id.clone(),
-        dry_run,
-        ..options.request.clone()
-    };
+    let request = |plugin: &CheckedPlugin| build_request(plugin, options, &request_id, dry_run);
     if let [plugin] = plugins {
         return Ok(Accepted::One(Box::new(
             ctx.client
@@ -252,6 +235,32 @@ pub async fn start(
     Ok(Accepted::Batch(
         ctx.client.unary(PluginApi::install_batch, batch).await?,
     ))
+}
+
+fn build_request(plugin: &CheckedPlugin, options: &InstallOptions, request_id: &str, dry_run: bool) -> InstallRequest {
+    let CheckedPlugin { package, signature } = plugin;
+    InstallRequest {
+        plugin: package.plugin.to_string(),
+        digest: package.digest().to_string(),
+        version: package.version.clone(),
+        signature: signature.clone(),
+        set_nginx: options.sets_nginx(package.plugin.as_str()),
+        allow_shadow: options.allows_shadow(package.plugin.as_str()),
+        drop_values: options.drop_values.contains(package.plugin.as_str()),
+        // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
+        architectures: if dry_run {
+            package
+                .architectures()
+                .into_iter()
+                .map(Into::into)
+                .collect()
+        } else {
+            Vec::new()
+        },
+        request_id: request_id.to_owned(),
+        dry_run,
+        ..options.request.clone()
+    }
 }
 
 /// Returns the leader's answer for each plugin.
@@ -294,7 +303,8 @@ pub async fn follow(
             let name = &names[0];
             let note = accepted.note.clone();
             let package = &plugins[0].package;
-            let release = if accepted.operation.is_none() {
+            let is_already_installed = accepted.operation.is_none();
+            let release = if is_already_installed {
                 describe_unchanged(ctx, package, group_name(&options.request.group)).await
             } else {
                 format!("{name} {}", package.version)

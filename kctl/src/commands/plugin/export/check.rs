@@ -29,8 +29,8 @@ use crate::fail::Outcome;
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.
 ///
-/// With `image_has_libraries`, a missing module is no error, because kctl does not know which
-/// modules those libraries have.
+/// `image_has_libraries` says that the user has named libraries of the image with `--provided`.
+/// kctl does not know their modules, so it then reports no module as missing.
 pub fn check_releases(
     releases: &[Release],
     args: &LintPolicyArgs,
@@ -166,13 +166,7 @@ impl LocalKong {
             return Ok(None);
         }
         let lua_dir = self.kong.work_dir().join("lua");
-        let version = &self.known.version;
-        tree.write_files(&lua_dir)?;
-        let image = image.for_test();
-        let changes = tree.settings(&lua_dir, &image)?;
-        let mut settings = image.into_settings();
-        settings.extend(changes);
-        self.kong.write_conf(&settings)?;
+        self.write_tree_and_conf(tree, &lua_dir, image)?;
 
         let preflight = if preflight == ExportPreflight::Boot {
             Preflight::Boot
@@ -194,6 +188,7 @@ impl LocalKong {
                 eprintln!("▲ {}", warning.message);
             }
         }
+        let version = &self.known.version;
         match check {
             PreflightCheck::Booted => eprintln!("✔ loaded     in a scratch Kong {version}"),
             PreflightCheck::Parsed => {
@@ -202,6 +197,16 @@ impl LocalKong {
             PreflightCheck::Skipped | PreflightCheck::Unknown => return Ok(None),
         }
         Ok(Some(version.clone()))
+    }
+
+    /// Writes the plugins to `lua_dir`, and a kong.conf that loads them from there.
+    fn write_tree_and_conf(&self, tree: &Tree<'_>, lua_dir: &Path, image: &BaseImage) -> Outcome {
+        tree.write_files(lua_dir)?;
+        let reduced_image = image.for_test();
+        let export_settings = tree.settings(lua_dir, &reduced_image)?;
+        let mut settings = reduced_image.into_settings();
+        settings.extend(export_settings);
+        Ok(self.kong.write_conf(&settings)?)
     }
 
     /// Rewords the agent's preflight failure for an export, with paths relative to `lua_dir`.

@@ -65,23 +65,35 @@ impl BaseImage {
         names
     }
 
+    /// The name of the plugin server that runs `plugin`. It may differ from the name of the plugin.
     fn find_server(&self, plugin: &PluginName) -> Option<String> {
         let conf = KongConf::parse(render_settings(&self.settings).as_bytes()).ok()?;
         conf.users_server(plugin.as_str())
     }
 
-    /// The image's Lua path, with `dir` before it.
+    /// The image's Lua path, with `dir` before it:
+    ///
+    /// ```text
+    /// image:   /opt/?.lua;;
+    /// result:  DIR/?.lua;DIR/?/init.lua;/opt/?.lua;;
+    /// ```
     pub fn lua_path_with(&self, dir: &Path) -> String {
-        let own = ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
-        let base = self.get(LUA_PATH).unwrap_or_default().trim_matches('"');
-        // The path may come from an earlier export's kong.env, which puts a semicolon in front. Once
-        // joined, that would give `;;`, at which Lua inserts its default path.
-        let base = base.strip_prefix(';').unwrap_or(base);
-        let others = base
-            .split(';')
-            .filter(|entry| own.iter().all(|own| own != entry));
-        let entries = Vec::from_iter(own.iter().map(String::as_str).chain(others));
+        let export_entries = ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
+        let mut entries = Vec::from_iter(export_entries.iter().map(String::as_str));
+        for entry in self.unquoted_lua_path().split(';') {
+            let is_duplicate = export_entries.iter().any(|other| other == entry);
+            if !is_duplicate {
+                entries.push(entry);
+            }
+        }
         format!("{};;", entries.join(";").trim_end_matches(';'))
+    }
+
+    /// The kong.env of an earlier export writes the path as `";PATH"`. This returns only PATH.
+    fn unquoted_lua_path(&self) -> &str {
+        let path = self.get(LUA_PATH).unwrap_or_default().trim_matches('"');
+        // After other entries, the semicolon would give `;;`, where Lua inserts its default path.
+        path.strip_prefix(';').unwrap_or(path)
     }
 
     /// The file that the image's Kong loads for a module.
@@ -129,21 +141,26 @@ impl BaseImage {
 
     /// Says which copy of a plugin Kong will no longer run, if the image has one outside `lua_dir`.
     pub fn describe_replaced(&self, plugin: &PluginName, lua_dir: &Path) -> Option<String> {
-        let Some(server) = self.find_server(plugin) else {
-            let dir = self
-                .find_plugin(plugin.as_str())
-                .filter(|dir| !dir.starts_with(lua_dir))?;
-            return Some(format!("the image's {plugin} in {}", dir.display()));
-        };
-        let command = self
-            .get(&servers::key(&server, "start_cmd"))
-            .unwrap_or(&server);
-        let is_of_earlier_export = Path::new(command).starts_with(lua_dir);
-        (!is_of_earlier_export).then(|| {
-            format!(
-                "the image's server `{command}`; give its options with --server-args and --priority"
-            )
-        })
+        // A copy in `lua_dir` is from an earlier export, not from the image.
+        match self.find_server(plugin) {
+            Some(server) => {
+                let command = self.get(&servers::key(&server, "start_cmd")).unwrap_or(&server);
+                if Path::new(command).starts_with(lua_dir) {
+                    return None;
+                }
+                Some(format!(
+                    "the image's server `{command}`; \
+                     give its options with --server-args and --priority"
+                ))
+            }
+            None => {
+                let dir = self.find_plugin(plugin.as_str())?;
+                if dir.starts_with(lua_dir) {
+                    return None;
+                }
+                Some(format!("the image's {plugin} in {}", dir.display()))
+            }
+        }
     }
 
     /// The part of the image that a test of new plugins needs. The image's other plugins and
@@ -155,20 +172,19 @@ impl BaseImage {
                 || key.ends_with("_lua_shared_dict")
         });
 
-        // A new plugin may refer to the tables of another.
-        let has_tables = |name: &&str| {
-            !is_bundled(name)
-                && self
-                    .find_plugin(name)
-                    .is_some_and(|dir| dir.join("daos.lua").is_file())
-        };
-        let plugins = Vec::from_iter(
-            ["bundled"]
-                .into_iter()
-                .chain(self.plugins().into_iter().filter(has_tables)),
-        );
+        // Keep the plugins with database tables, because a new plugin may refer to those.
+        let mut plugins = vec!["bundled"];
+        for name in self.plugins() {
+            if !is_bundled(name) && self.has_database_tables(name) {
+                plugins.push(name);
+            }
+        }
         settings.insert("plugins".into(), plugins.join(","));
         Self { settings }
+    }
+
+    fn has_database_tables(&self, plugin: &str) -> bool {
+        self.find_plugin(plugin).is_some_and(|dir| dir.join("daos.lua").is_file())
     }
 
     pub fn into_settings(self) -> BTreeMap<String, String> {
@@ -178,7 +194,8 @@ impl BaseImage {
 
 fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {
     // A file that kctl manages belongs to a node, not to an image.
-    if !find_lua_dirs(path).is_empty() {
+    let is_managed_by_kctl = !find_lua_dirs(path).is_empty();
+    if is_managed_by_kctl {
         return Ok(BTreeMap::new());
     }
     let text = match fs::read(path) {

@@ -30,13 +30,9 @@ pub fn render_scripts(package: &Package, socket_dir: &Path) -> Vec<(String, Stri
     // `${0%/*}` is the script's own directory, so the export works wherever it is copied.
     let plugin_dir = format!("\"${{0%/*}}/../../kong/plugins/{plugin}\"");
     let options = ServerOptions::of(package);
-    let args = join_args(
-        &[
-            &["-kong-prefix".to_owned(), socket_dir.display().to_string()],
-            options.args(),
-        ]
-        .concat(),
-    );
+    let mut args = vec!["-kong-prefix".to_owned(), socket_dir.display().to_string()];
+    args.extend_from_slice(options.args());
+    let args = join_args(&args);
     let enter_data_dir = if options.files.is_empty() {
         String::new()
     } else {
@@ -118,7 +114,10 @@ fn find_priority_from_variable(package: &Package, stored: i32) -> Option<i32> {
     if with_variables == stored {
         return None;
     }
-    // If the variables make no difference, the user has edited the dump on purpose.
     let without_variables = query_priority(package, &BTreeMap::new());
-    (without_variables != Some(with_variables)).then_some(with_variables)
+    if without_variables == Some(with_variables) {
+        // No variable explains the difference. The user has edited the stored dump, so it stays.
+        return None;
+    }
+    Some(with_variables)
 }

@@ -1,7 +1,8 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before
 //! anything is uploaded.
 //!
-//! An *instance* is a copy of a plugin that is installed under another name.
+//! An *instance* is a copy of a plugin that is installed under another name. A package's *extras*
+//! are its modules outside the plugin's own directory.
 
 use kctl_lint::KongTarget;
 use kctl_lint::instance::Changes;
@@ -15,6 +16,7 @@ use kctl_shared::proto::v1::{InstallRequest, NodeView, PluginView};
 use kctl_shared::spec::{Architecture, SERVER_FILE};
 
 use super::{InstallOptions, ResolvedPlugin, go_server, instances, libraries};
+use crate::cli::LintPolicyArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{sign, source};
@@ -46,14 +48,15 @@ pub async fn check(
     check_for_group(ctx, candidates, options).await
 }
 
-/// Finds the signatures, and settles the priorities and versions of instances.
+/// Gives each plugin its final files and version, prints its summary, and finds its signature.
 pub async fn prepare(
     ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<Candidate>> {
-    let is_brief = is_many(plugins.len());
-    let mut plain_releases = Vec::new();
+    // Among many plugins, those with nothing special to report share one line.
+    let has_many_plugins = is_many(plugins.len());
+    let mut names_for_shared_line = Vec::new();
     let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
         let mut loaded =
@@ -65,8 +68,8 @@ pub async fn prepare(
         let options_in_sources = ServerOptions::of(&loaded.package);
         loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
         let package = &loaded.package;
-        if is_brief && describe_particulars(package).is_empty() {
-            plain_releases.push(format!("{} {}", package.plugin, package.version));
+        if has_many_plugins && describe_special_contents(package).is_empty() {
+            names_for_shared_line.push(format!("{} {}", package.plugin, package.version));
         } else {
             print_contents("packed", package);
         }
@@ -77,8 +80,8 @@ pub async fn prepare(
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         candidates.push(Candidate { loaded, signature });
     }
-    if !plain_releases.is_empty() {
-        plain_note!("✔ packed     {}", join_names(&plain_releases));
+    if !names_for_shared_line.is_empty() {
+        plain_note!("✔ packed     {}", join_names(&names_for_shared_line));
     }
     Ok(candidates)
 }
@@ -91,6 +94,34 @@ pub async fn check_for_group(
 ) -> Outcome<Vec<CheckedPlugin>> {
     let group = group_name(&options.request.group);
     let lint = &options.lint;
+    lint_candidates(ctx, &candidates, lint, group).await?;
+
+    let installed = group_plugins(ctx, group).await?;
+    let packages: Vec<&Package> = candidates
+        .iter()
+        .map(|candidate| &candidate.loaded.package)
+        .collect();
+    if !lint.no_lint {
+        ensure_no_clash(&packages, &installed)?;
+    }
+    for package in packages {
+        libraries::ensure_libraries_fit(ctx, package, &options.request).await?;
+        instances::warn_of_lost_priority(ctx, package, &installed).await;
+        let agents_set_them = do_agents_set_nginx(package.plugin.as_str(), options, &installed);
+        print_nginx_settings(package, agents_set_them)?;
+    }
+
+    Ok(candidates
+        .into_iter()
+        .map(|Candidate { loaded, signature }| CheckedPlugin {
+            package: loaded.package,
+            signature,
+        })
+        .collect())
+}
+
+/// Lints each plugin for the group's versions of Kong, and prints the results.
+async fn lint_candidates(ctx: &CommandContext, candidates: &[Candidate], lint: &LintPolicyArgs, group: &str) -> Outcome {
     let kongs = match lint.kong {
         Some(kong) => vec![kong.into()],
         // No version of Kong is needed, so do not ask the cluster for them.
@@ -98,7 +129,7 @@ pub async fn check_for_group(
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
     let mut summaries = Vec::new();
-    for Candidate { loaded, .. } in &candidates {
+    for Candidate { loaded, .. } in candidates {
         let reports = match source::lint_silently(loaded, lint, &kongs) {
             // With several plugins, the error must say which one has failed.
             Err(CliError::Fault(mut fault)) if candidates.len() > 1 => {
@@ -116,35 +147,7 @@ pub async fn check_for_group(
     for summary in merge_facts(summaries, candidates.len()) {
         plain_note!("✔ lint       {summary}");
     }
-
-    let installed = group_plugins(ctx, group).await?;
-    let packages: Vec<&Package> = candidates
-        .iter()
-        .map(|candidate| &candidate.loaded.package)
-        .collect();
-    if !lint.no_lint {
-        ensure_no_clash(&packages, &installed)?;
-    }
-    for package in packages {
-        libraries::ensure_libraries_fit(ctx, package, &options.request).await?;
-        instances::warn_of_lost_priority(ctx, package, &installed).await;
-        let name = package.plugin.as_str();
-        let group_sets_nginx = installed
-            .iter()
-            .any(|view| view.name == name && view.set_nginx);
-        print_nginx_settings(
-            package,
-            options.sets_nginx(name).unwrap_or(group_sets_nginx),
-        )?;
-    }
-
-    Ok(candidates
-        .into_iter()
-        .map(|Candidate { loaded, signature }| CheckedPlugin {
-            package: loaded.package,
-            signature,
-        })
-        .collect())
+    Ok(())
 }
 
 /// The nodes that the request installs on.
@@ -175,11 +178,29 @@ pub fn print_contents(verb: &str, package: &Package) {
         size as f64 / 1024.0,
         package.digest()
     );
-    eprint!("{}", fold(&describe_particulars(package)));
+    eprint!("{}", fold(&describe_special_contents(package)));
 }
 
 /// Lines about what a package has or lacks, besides a plugin's own Lua files.
-fn describe_particulars(package: &Package) -> String {
+fn describe_special_contents(package: &Package) -> String {
+    let mut text = describe_go_server(package);
+    // What `--as` and `--priority` have changed.
+    text += &Changes::of(package).to_string();
+    text += &prefix_lines(
+        "  with       ",
+        package.extras.iter().map(|extra| &extra.entry.path),
+    );
+    text += &prefix_lines("  left out   ", &package.left_out);
+    if !package.runtime().is_lua() && !package.left_out.is_empty() {
+        text += &format!(
+            "  to pack data files, name their directory; `files` in its {SERVER_FILE} lists more\n"
+        );
+    }
+    text + &describe_custom_vaults(package)
+}
+
+/// Empty for a plugin in Lua.
+fn describe_go_server(package: &Package) -> String {
     let mut text = String::new();
     let architectures = Vec::from_iter(
         package
@@ -198,18 +219,11 @@ fn describe_particulars(package: &Package) -> String {
             text += &format!("  data       {}\n", join_names(&server.files));
         }
     }
-    text += &Changes::of(package).to_string();
-    text += &prefix_lines(
-        "  with       ",
-        package.extras.iter().map(|extra| &extra.entry.path),
-    );
-    text += &prefix_lines("  left out   ", &package.left_out);
-    if !package.runtime().is_lua() && !package.left_out.is_empty() {
-        text += &format!(
-            "  to pack data files, name their directory; `files` in its {SERVER_FILE} lists more\n"
-        );
-    }
+    text
+}
 
+fn describe_custom_vaults(package: &Package) -> String {
+    let mut text = String::new();
     let extras = package.extras.iter().map(|extra| &extra.entry.path);
     for name in extras
         .chain(&package.left_out)
@@ -258,6 +272,15 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
         ),
     };
     Err(Fault::new(Code::MODULE_CONFLICT, clash.to_string()).hint(hint))
+}
+
+/// Whether the agents write the plugin's nginx settings to kong.conf. Unless the command decides
+/// that, the choice for the installed release stays.
+fn do_agents_set_nginx(plugin: &str, options: &InstallOptions, installed: &[PluginView]) -> bool {
+    match options.sets_nginx(plugin) {
+        Some(choice) => choice,
+        None => installed.iter().any(|view| view.name == plugin && view.set_nginx),
+    }
 }
 
 /// Prints the nginx settings that the plugin needs, and who has to set them.

@@ -3,20 +3,23 @@
 //!
 //! They become part of the release, so nodes that join later, an undo and an export have them too.
 
+mod takeover;
+
 use kctl_package::Package;
-use kctl_package::go::{Dump, ServerOptions};
+use kctl_package::go::ServerOptions;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{FoundServerView, InstallRequest, NodeView, PluginView};
+use kctl_shared::proto::v1::{InstallRequest, PluginView};
 use kctl_shared::spec::SERVER_FILE;
 
 use super::check::target_nodes;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::release;
-use crate::output::{merge_facts, plain_note};
+use crate::output::plain_note;
 use crate::query::group_plugins;
+use takeover::Takeover;
 
 /// Keeps the options that the package does not set itself, and says what it keeps or loses.
 ///
@@ -35,6 +38,7 @@ pub(super) async fn keep_options(
         .apply(package)
 }
 
+/// The package's own options, with the missing ones taken from the server that it replaces.
 async fn complete_options(
     ctx: &CommandContext,
     package: &Package,
@@ -51,6 +55,7 @@ async fn complete_options(
         options.inherit(&installed);
         warn_of_losses(view, &installed, &options);
     }
+    // `adopt` is `--replace`, with which kctl takes over servers that were set up by hand.
     if request.adopt {
         let nodes = target_nodes(ctx, request).await?;
         let takeover = Takeover::of(package, &nodes);
@@ -88,7 +93,8 @@ pub async fn ensure_options_are_kept(
         .hint("install its executable in that group, or promote a release that sets these options"))
 }
 
-/// A signature of the sources does not cover the options that were kept.
+/// Adds a hint to a signature error if kctl has added options to the `own` ones of the sources.
+/// That changes the release's digest, so a signature of the sources no longer matches.
 pub(super) fn explain_signature_error(
     error: Fault,
     own: &ServerOptions,
@@ -184,138 +190,4 @@ fn warn_of_losses(view: &PluginView, installed: &ServerOptions, new: &ServerOpti
 
 pub fn join_args(args: &[String]) -> String {
     shlex::try_join(args.iter().map(String::as_str)).unwrap_or_default()
-}
-
-/// The servers of a plugin that were set up by hand.
-struct Takeover<'a> {
-    package: &'a Package,
-    /// By the name of the node. An older agent tells nothing about its server.
-    servers: Vec<(&'a str, FoundServerView)>,
-}
-
-impl<'a> Takeover<'a> {
-    fn of(package: &'a Package, nodes: &'a [NodeView]) -> Self {
-        let mut servers = Vec::new();
-        for node in nodes {
-            let found = node
-                .found
-                .iter()
-                .find(|found| found.external && found.name == package.plugin.as_str());
-            servers.extend(
-                found.map(|found| (node.id.as_str(), found.server.clone().unwrap_or_default())),
-            );
-        }
-        Self { package, servers }
-    }
-
-    fn keep_priority(&self, options: &mut ServerOptions) -> Result<(), Fault> {
-        if options.priority.is_some() || self.servers.is_empty() {
-            return Ok(());
-        }
-        let stated = Dump::of(self.package)
-            .and_then(|dump| dump.priority())
-            .unwrap_or_default();
-        let running = self
-            .find_common(
-                |server| server.priority,
-                |priority| format!("the priority {priority}"),
-            )
-            .map_err(|fault| fault.hint("choose one with --priority"))?;
-        match running {
-            Some(running) if running == stated => {}
-            Some(running) => {
-                plain_note!(
-                    "▲ kept       the priority {running} that Kong runs; \
-                     the executable says {stated} (--priority {stated})"
-                );
-                options.override_priority(running);
-            }
-            None => plain_note!(
-                "▲ kctl cannot see the priority that Kong runs; it will be {stated} (--priority)"
-            ),
-        }
-        Ok(())
-    }
-
-    fn keep_args(&self, options: &mut ServerOptions) -> Result<(), Fault> {
-        if options.args.is_some() || self.servers.is_empty() {
-            return Ok(());
-        }
-        let plugin = &self.package.plugin;
-        // An agent masks arguments that look secret. `has_all_args` says that it has masked none.
-        // An older agent reports neither that flag nor any arguments.
-        let with_secret = self
-            .servers
-            .iter()
-            .find(|(_, server)| !server.has_all_args && !server.args.is_empty());
-        if let Some((node, server)) = with_secret {
-            let message = format!(
-                "the server of {plugin} on node {node} has arguments that may be secret: {}",
-                server.args.join(" ")
-            );
-            return Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
-                "give them with --server-args, which stores them in the release; \
-                 a secret belongs in the agent's [kong.server_env.{plugin}]"
-            )));
-        }
-
-        let running = self
-            .find_common(
-                |server| server.has_all_args.then(|| server.args.clone()),
-                |args| format!("the arguments [{}]", join_args(args)),
-            )
-            .map_err(|fault| fault.hint("choose them with --server-args"))?;
-        match running {
-            Some(args) if args.is_empty() => {}
-            Some(args) => {
-                plain_note!("✔ kept       the arguments of the running server");
-                options.override_args(args);
-            }
-            None => plain_note!(
-                "▲ kctl cannot see the arguments of the present server; \
-                 it will have none (--server-args)"
-            ),
-        }
-        Ok(())
-    }
-
-    /// The value on which all nodes agree that know it.
-    fn find_common<T: PartialEq>(
-        &self,
-        read: impl Fn(&FoundServerView) -> Option<T>,
-        describe: impl Fn(&T) -> String,
-    ) -> Result<Option<T>, Fault> {
-        let mut known = self
-            .servers
-            .iter()
-            .filter_map(|(node, server)| Some((node, read(server)?)));
-        let Some((first_node, first)) = known.next() else {
-            return Ok(None);
-        };
-        let Some((other_node, other)) = known.find(|(_, value)| *value != first) else {
-            return Ok(Some(first));
-        };
-        let message = format!(
-            "{} has {} on node {first_node}, but {} on node {other_node}",
-            self.package.plugin,
-            describe(&first),
-            describe(&other)
-        );
-        Err(Fault::new(Code::PLUGIN_NOT_OURS, message))
-    }
-
-    fn print_warnings(&self) {
-        let mut warnings = Vec::new();
-        for (node, server) in &self.servers {
-            warnings.extend(
-                server
-                    .warnings
-                    .iter()
-                    .map(|warning| (warning.clone(), (*node).to_owned())),
-            );
-        }
-        for warning in merge_facts(warnings, self.servers.len()) {
-            plain_note!("▲ {warning}");
-        }
-    }
 }

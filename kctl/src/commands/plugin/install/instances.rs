@@ -84,16 +84,20 @@ pub fn keep_priority(
             ..loaded
         });
     }
-    if source.options.choice.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
+    let is_instance = source.options.choice.instance.is_some();
+    if !is_instance {
+        return Ok(loaded);
+    }
+    let has_new_priority = Changes::of(&loaded.package).priority.is_some();
+    if has_new_priority {
         return Ok(loaded);
     }
     let new_name = None;
     instance::make(loaded, new_name, Changes::of(installed).priority)
 }
 
-/// Appends `+priority.N` to the version if the cluster has this version with the same sources, but
-/// another priority. A version names one digest, so the upload would be rejected otherwise.
-/// The same executables with other options or data get `+server.DIGEST`.
+/// Adds a suffix to the version if the cluster already has this version with the same code, but
+/// other options. A version names one digest, so the cluster would reject the upload otherwise.
 pub(super) async fn avoid_version_conflict(
     ctx: &CommandContext,
     source: &Source,
@@ -117,19 +121,8 @@ pub(super) async fn avoid_version_conflict(
     };
 
     let other = release::download(&ctx.client, &other.digest, &other.version).await?;
-    let differs_only_in = |priority| {
-        instance::with_priority(&other, priority)
-            .is_ok_and(|other| other.digest() == package.digest())
-    };
-    let (suffix, difference) = match priority {
-        Some(priority) if differs_only_in(priority) => {
-            (format!("priority.{priority}"), "another priority")
-        }
-        None if have_same_executables(package, &other) => (
-            format!("server.{}", package.digest().short()),
-            "other options or data",
-        ),
-        _ => return Ok(()),
+    let Some(OptionChange { suffix, difference }) = find_option_change(package, priority, &other) else {
+        return Ok(());
     };
 
     // SemVer allows only one `+`.
@@ -145,6 +138,33 @@ pub(super) async fn avoid_version_conflict(
         other.version
     );
     Ok(())
+}
+
+/// How a release differs from another one with the same code.
+struct OptionChange {
+    /// For the version: `priority.N`, or `server.DIGEST` for a plugin in Go.
+    suffix: String,
+    /// For the note to the user.
+    difference: &'static str,
+}
+
+/// `None` if the code differs too. `priority` is what `--priority` has given to `package`.
+fn find_option_change(package: &Package, priority: Option<i32>, other: &Package) -> Option<OptionChange> {
+    match priority {
+        Some(priority) if differs_only_in_priority(package, priority, other) => Some(OptionChange {
+            suffix: format!("priority.{priority}"),
+            difference: "another priority",
+        }),
+        None if have_same_executables(package, other) => Some(OptionChange {
+            suffix: format!("server.{}", package.digest().short()),
+            difference: "other options or data",
+        }),
+        _ => None,
+    }
+}
+
+fn differs_only_in_priority(package: &Package, priority: i32, other: &Package) -> bool {
+    instance::with_priority(other, priority).is_ok_and(|other| other.digest() == package.digest())
 }
 
 fn have_same_executables(one: &Package, other: &Package) -> bool {

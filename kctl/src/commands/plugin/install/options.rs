@@ -31,25 +31,7 @@ impl InstallOptions {
     pub(super) async fn of(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
         let (target, group) = parse_target(&args.target, "kctl plugin install … --all-nodes")?;
         let (method, place) = parse_method(&args.method)?;
-        if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
-            return Err(CliError::usage(
-                Code::METHOD_INVALID,
-                "--nginx adds a file to the release, \
-                 but --method path uses the files that are on the nodes",
-                "write the setting into kctl.toml beside handler.lua on the nodes, \
-                 see kctl explain DECLARATION_INVALID",
-            ));
-        }
-        if method == Some(InstallMethod::Path)
-            && (args.source.instance.is_some() || args.source.priority.is_some())
-        {
-            return Err(CliError::usage(
-                Code::METHOD_INVALID,
-                "--as and --priority change the plugin's files, \
-                 but --method path uses the files that are on the nodes",
-                "leave --method path and --path out",
-            ));
-        }
+        ensure_method_allows_file_changes(args, method)?;
 
         let policy = build_policy(ctx, &args.rollout).await?;
         let defaults = Self::for_group(&group, args.flow.clone())?;
@@ -107,6 +89,30 @@ impl InstallOptions {
             .set_nginx
             .or(self.set_nginx.get(plugin).copied())
     }
+}
+
+/// Fails if an option changes the plugin's files, although the nodes use their own copies.
+fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallMethod>) -> Outcome {
+    if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
+        return Err(CliError::usage(
+            Code::METHOD_INVALID,
+            "--nginx adds a file to the release, \
+             but --method path uses the files that are on the nodes",
+            "write the setting into kctl.toml beside handler.lua on the nodes, \
+             see kctl explain DECLARATION_INVALID",
+        ));
+    }
+    if method == Some(InstallMethod::Path)
+        && (args.source.instance.is_some() || args.source.priority.is_some())
+    {
+        return Err(CliError::usage(
+            Code::METHOD_INVALID,
+            "--as and --priority change the plugin's files, \
+             but --method path uses the files that are on the nodes",
+            "leave --method path and --path out",
+        ));
+    }
+    Ok(())
 }
 
 /// The first option on the command line that cannot be used with several plugins.

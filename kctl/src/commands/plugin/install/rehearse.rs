@@ -1,4 +1,6 @@
-//! `--dry-run --rehearse`: lets one node rehearse the upgrades, and prints what it found.
+//! `--dry-run --rehearse`: lets one node rehearse the upgrades, and prints what it found. In a
+//! *rehearsal*, the node sends the same requests through the former and the new release, each in a
+//! temporary Kong, and compares the answers.
 //!
 //! An ordinary dry run comes first. It shows which plugins have a former release to compare with,
 //! and only those are uploaded.
@@ -9,7 +11,7 @@ use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{OperationView, RehearsalView};
 use kctl_shared::rehearsal_text::{advise_on_failures, list_findings, summarize};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::check::CheckedPlugin;
 use super::{InstallOptions, request_dry_run, upload_as};
@@ -79,7 +81,8 @@ fn is_interruption(code: &Code) -> bool {
     .contains(code)
 }
 
-/// The code and message of each error that does not just follow from another one.
+/// The code and message of each error, except `BATCH_WENT_BACK`. That code only says that another
+/// plugin of the batch has failed.
 fn list_causes(views: &[OperationView]) -> impl Iterator<Item = (Code, &str)> {
     views
         .iter()
@@ -94,43 +97,21 @@ pub async fn run(
     options: &InstallOptions,
 ) -> Outcome {
     ctx.client.require_level(Level::FIVE, "--rehearse").await?;
-    let is_batch = plugins.len() > 1;
+    let plugin_count = plugins.len();
     let Selection {
         upgrades,
         skipped,
         warnings,
     } = select_upgrades(ctx, plugins, options).await?;
     warn(&warnings);
-    for skip in &skipped {
-        let Skipped {
-            plugin,
-            version,
-            changes,
-            ..
-        } = skip;
-        note!("{}", skip.describe());
-        if *changes && !upgrades.is_empty() {
-            note!(
-                "▲ The others are rehearsed without {plugin} {version}, \
-                 so the real install may have another result."
-            );
-        }
-    }
+    print_skipped(&skipped, &upgrades);
     let views = if upgrades.is_empty() {
         Vec::new()
     } else {
         rehearse(ctx, &upgrades, options, &warnings).await?
     };
 
-    // Except for `skipped`, the shapes are those of a real install.
-    let output = match views.first() {
-        first if is_batch => {
-            let batch = first.map(|view| &view.batch);
-            json!({"batch": batch, "operations": views, "skipped": skipped})
-        }
-        Some(view) => json!(view),
-        None => json!({"started": false, "skipped": skipped}),
-    };
+    let output = build_output(&views, &skipped, plugin_count);
     let names: Vec<_> = upgrades
         .iter()
         .map(|plugin| format!("plugin/{}", plugin.package.plugin))
@@ -152,7 +133,37 @@ pub async fn run(
     }
 }
 
-/// The rehearsals of a plan.
+fn print_skipped(skipped: &[Skipped], upgrades: &[CheckedPlugin]) {
+    for skip in skipped {
+        let Skipped {
+            plugin,
+            version,
+            changes,
+            ..
+        } = skip;
+        note!("{}", skip.describe());
+        if *changes && !upgrades.is_empty() {
+            note!(
+                "▲ The others are rehearsed without {plugin} {version}, \
+                 so the real install may have another result."
+            );
+        }
+    }
+}
+
+/// The result for `-o json`. Except for `skipped`, it has the shape of a real install's result.
+fn build_output(views: &[OperationView], skipped: &[Skipped], plugin_count: usize) -> Value {
+    if plugin_count > 1 {
+        let batch = views.first().map(|view| &view.batch);
+        return json!({"batch": batch, "operations": views, "skipped": skipped});
+    }
+    match views.first() {
+        Some(view) => json!(view),
+        None => json!({"started": false, "skipped": skipped}),
+    }
+}
+
+/// Collects the results of several rehearsals, for a command that prints them later with its plan.
 #[derive(Debug, Default, Serialize)]
 pub struct Rehearsals {
     /// Their ids.
@@ -202,7 +213,7 @@ async fn select_upgrades(
 ) -> Outcome<Selection> {
     let mut plan_options = options.clone();
     plan_options.request.rehearse = false;
-    // The user's id belongs to the rehearsal.
+    // The leader recognises retries by the request id, so leave the user's id for the rehearsal.
     plan_options.request.request_id = uuid::Uuid::now_v7().to_string();
     let plans = request_dry_run(ctx, &plugins, &plan_options).await?;
 
@@ -225,15 +236,17 @@ async fn select_upgrades(
     Ok(selection)
 }
 
-/// Why the planned install would not be rehearsed, if so.
+/// Why the planned install would not be rehearsed; `None` if it would be.
 fn explain_skip(plan: Option<&OperationView>) -> Option<String> {
-    let reason = match plan {
-        // Nothing has run yet, so a summary can only say why the rehearsal is skipped.
-        Some(plan) if plan.rehearsal.is_some() => return summarize(plan),
-        Some(_) => "it is no upgrade. To run it alone: kctl plugin try PATH",
-        None => "it is already installed.",
+    let skip_because = |reason: &str| Some(format!("Not rehearsed, because {reason}"));
+    let Some(plan) = plan else {
+        return skip_because("it is already installed.");
     };
-    Some(format!("Not rehearsed, because {reason}"))
+    if plan.rehearsal.is_none() {
+        return skip_because("it is no upgrade. To run it alone: kctl plugin try PATH");
+    }
+    // A rehearsal that has not run has a summary only if the leader would skip it.
+    summarize(plan)
 }
 
 /// Starts the rehearsals, and follows them to their end.

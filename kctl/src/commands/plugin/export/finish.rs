@@ -1,0 +1,189 @@
+//! The last steps of `kctl plugin export`: says what changes in the container image, tests the
+//! plugins in Kong, writes them, and prints the result. All checks come before the first write.
+//!
+//! A [`Tree`] has the new files in memory. The [`Target`] is the directory that gets them, and may
+//! hold an earlier export. The *lock* is the file of `--lock`, which records the chosen rocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kctl_kong::environment::variable;
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::plural;
+use serde::Serialize;
+
+use super::check::{self, LocalKong};
+use super::target::Target;
+use super::tree::Tree;
+use super::{Release, env_file};
+use crate::cli::ExportArgs;
+use crate::commands::plugin::machine_kong::unless_interrupted;
+use crate::commands::plugin::source::NewLock;
+use crate::fail::Outcome;
+use crate::output::{Printer, prefix_lines};
+
+#[derive(Serialize)]
+struct ExportOutput<'a> {
+    directory: &'a PathBuf,
+    plugins: Vec<PluginOutput>,
+    /// The content of kong.env.
+    environment: &'a BTreeMap<String, String>,
+    /// The version of the Kong that loaded the plugins; `None` if none did.
+    tested_with: Option<String>,
+}
+
+#[derive(Serialize)]
+struct PluginOutput {
+    name: String,
+    version: String,
+    digest: String,
+}
+
+/// Tests the releases in this machine's Kong, if it has one. Then writes the export and the lock.
+pub(super) async fn test_and_write(
+    printer: &Printer,
+    args: &ExportArgs,
+    target: &Target,
+    releases: &[Release],
+    kong: Option<&LocalKong>,
+    lock: Option<&NewLock>,
+) -> Outcome {
+    let tree = Tree::of(releases, args.socket_dir.as_deref())?;
+    let settings = tree.settings(&target.lua_dir, &target.image)?;
+    ensure_no_needed_plugin_is_dropped(target, &tree)?;
+    announce_changes(target, &tree, releases, &settings);
+    // Compiled libraries are checked against this machine, which stands for the image only if it
+    // has a Kong.
+    if kong.is_some() {
+        check::ensure_libraries_fit(releases)?;
+    }
+    if let Some(lock) = lock {
+        lock.ensure_writable()?;
+    }
+
+    let tested_with = match kong {
+        Some(kong) => unless_interrupted(kong.test(&tree, &target.image, args.preflight)).await?,
+        None => None,
+    };
+    warn_of_untested_plugins(&tree, tested_with.as_deref());
+
+    let environment = settings
+        .into_iter()
+        .map(|(key, value)| (variable(&key), value))
+        .collect();
+    target.write(&tree, &environment)?;
+    if let Some(lock) = lock {
+        lock.save()?;
+    }
+
+    print_result(printer, args, releases, &environment, tested_with)
+}
+
+/// Fails if the export would delete the image's only copy of a plugin that its Kong loads.
+fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Result<(), Fault> {
+    let Target { image, lua_dir, .. } = target;
+    for plugin in target.list_dropped(tree) {
+        let is_listed = image.plugins().contains(&plugin.as_str());
+        let has_other_copy = image
+            .find_plugin(plugin.as_str())
+            .is_some_and(|dir| !dir.starts_with(lua_dir));
+        if is_listed && !has_other_copy {
+            let message = format!(
+                "the export would delete {plugin} of an earlier one, but Kong's `plugins` names it"
+            );
+            return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(
+                "to keep it, name another directory with --to; or take it out of KONG_PLUGINS",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Says what the export deletes, replaces and extends.
+fn announce_changes(
+    target: &Target,
+    tree: &Tree<'_>,
+    releases: &[Release],
+    settings: &BTreeMap<String, String>,
+) {
+    let Target { image, lua_dir, .. } = target;
+    for plugin in target.list_dropped(tree) {
+        eprintln!("▲ deletes    {plugin} of the earlier export");
+    }
+
+    for release in releases {
+        if let Some(copy) = image.describe_replaced(&release.loaded.package.plugin, lua_dir) {
+            eprintln!("▲ replaces   {copy}");
+        }
+    }
+    let modules = BTreeSet::from_iter(
+        releases
+            .iter()
+            .flat_map(|release| image.list_replaced_modules(&release.loaded.package, lua_dir)),
+    );
+    if !modules.is_empty() {
+        eprintln!(
+            "▲ replaces   the image's {}, also for its other plugins",
+            Vec::from_iter(modules).join(", ")
+        );
+    }
+    let extended = Vec::from_iter(
+        settings
+            .keys()
+            .filter(|key| image.get(key).is_some() && !key.starts_with("pluginserver_")),
+    );
+    if !extended.is_empty() {
+        eprintln!("✔ adds to    the image's {}", join_names(&extended));
+    }
+}
+
+/// `tested_with` is the version of the Kong that has loaded the plugins, if one has.
+fn warn_of_untested_plugins(tree: &Tree<'_>, tested_with: Option<&str>) {
+    if tested_with.is_none() {
+        eprintln!(
+            "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
+        );
+    }
+
+    for plugin in tree.go_plugins() {
+        eprintln!(
+            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its \
+             workers, so the first requests get 500, or pass without the plugin before Kong 3.8"
+        );
+    }
+}
+
+fn print_result(
+    printer: &Printer,
+    args: &ExportArgs,
+    releases: &[Release],
+    environment: &BTreeMap<String, String>,
+    tested_with: Option<String>,
+) -> Outcome {
+    let plugins = releases
+        .iter()
+        .map(|release| &release.loaded.package)
+        .map(|package| PluginOutput {
+            name: package.plugin.to_string(),
+            version: package.version.clone(),
+            digest: package.digest().to_string(),
+        })
+        .collect();
+    let output = ExportOutput {
+        directory: &args.to,
+        plugins,
+        environment,
+        tested_with,
+    };
+    printer.print_data(&output, &args.to.display().to_string(), || {
+        let count = plural::count(releases.len(), "plugin");
+        let file = args.to.join(env_file::ENVIRONMENT_FILE);
+        let variables = prefix_lines("  ", env_file::format_assignments(environment));
+        format!(
+            "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
+            file.display()
+        )
+    })
+}

@@ -30,7 +30,6 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         flow,
     } = args;
     let plugin = get_plugin(ctx, &name, &group).await?;
-    let resource_name = format!("plugin/{name}");
 
     // A disabled plugin always has an operation: its paused removal.
     let may_be_disabled = !plugin.operation.is_empty();
@@ -40,9 +39,14 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     if all_nodes || !nodes.is_empty() {
         return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
     }
+    print_nothing_to_do(ctx, &name, &format!("{name} is not disabled"))
+}
+
+fn print_nothing_to_do(ctx: &CommandContext, plugin: &str, reason: &str) -> Outcome {
+    let resource_name = format!("plugin/{plugin}");
     let output = serde_json::json!({"started": false});
     ctx.printer.print_value(&output, &resource_name, || {
-        format!("✔ {name} is not disabled; nothing to do.\n")
+        format!("✔ {reason}; nothing to do.\n")
     })
 }
 
@@ -93,24 +97,10 @@ async fn install_on_more_nodes(
     flow: &FlowArgs,
 ) -> Outcome {
     if !all_nodes {
-        let mut target_nodes: BTreeSet<String> = query::group_nodes(ctx, &plugin.group)
-            .await?
-            .into_iter()
-            .filter(|node| node.plugins.iter().any(|p| p.digest == plugin.digest))
-            .map(|node| node.id)
-            .collect();
+        let mut target_nodes = find_nodes_with_release(ctx, &plugin).await?;
         if nodes.iter().all(|node| target_nodes.contains(node)) {
-            let output = serde_json::json!({"started": false});
-            let line = || {
-                format!(
-                    "✔ {} has {} already; nothing to do.\n",
-                    join_names(&nodes),
-                    plugin.name
-                )
-            };
-            return ctx
-                .printer
-                .print_value(&output, &format!("plugin/{}", plugin.name), line);
+            let reason = format!("{} has {} already", join_names(&nodes), plugin.name);
+            return print_nothing_to_do(ctx, &plugin.name, &reason);
         }
         // The target includes the nodes that already have it, so that they keep it.
         target_nodes.extend(nodes);
@@ -138,6 +128,12 @@ async fn install_on_more_nodes(
         |view| describe_install(&release, view, &note),
     )
     .await
+}
+
+async fn find_nodes_with_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<BTreeSet<String>> {
+    let mut nodes = query::group_nodes(ctx, &plugin.group).await?;
+    nodes.retain(|node| node.plugins.iter().any(|p| p.digest == plugin.digest));
+    Ok(nodes.into_iter().map(|node| node.id).collect())
 }
 
 /// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.

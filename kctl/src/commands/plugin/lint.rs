@@ -1,6 +1,6 @@
 //! `kctl plugin lint`: checks the plugins of a source the way Kong would load them.
 //!
-//! This file packs the plugins and prints the reports. The linter itself is [`crate::lint`].
+//! This file packs the plugins and prints the reports. The linter itself is [`kctl_lint`].
 
 pub mod installed;
 
@@ -61,18 +61,23 @@ pub async fn run(
         })
         .collect();
 
+    print_reports(printer, args, &reports)
+}
+
+/// Prints the reports, and fails if one has an error.
+fn print_reports(printer: &Printer, args: &LintArgs, reports: &[LintReport]) -> Outcome {
     match printer.format {
         Format::Sarif => {
-            printer.print_text(&format!("{:#}\n", kctl_lint::render_sarif(&reports)))?
+            printer.print_text(&format!("{:#}\n", kctl_lint::render_sarif(reports)))?
         }
         Format::Table | Format::Wide => {
             printer.print_text(&kctl_lint::render_text(
-                &reports,
+                reports,
                 args.notes || printer.format == Format::Wide,
             ))?;
         }
         // The formats with a table are handled above, so this one stays empty.
-        _ => printer.print_list(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
+        _ => printer.print_list(reports, |r| r.plugin.clone(), |_| Vec::new())?,
     }
     if reports.iter().any(|r| r.errors > 0) {
         Err(CliError::LintErrors)

@@ -1,5 +1,8 @@
 //! Runs this machine's Kong executable from a temporary *work directory*, for `plugin export` and
 //! `plugin try`. So neither touches a Kong that runs here.
+//!
+//! Both reuse the agent's code. There, an [`Identity`] holds the user and the environment variables
+//! with which Kong's commands run.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -28,7 +31,7 @@ use crate::output::prefix_lines;
 /// The kong.conf of a temporary Kong, without the plugins.
 const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
 
-/// The user's `KONG_*` settings are meant for another Kong.
+/// A temporary Kong gets none of the user's `KONG_*` variables, which are meant for another Kong.
 static NO_SETTINGS: Environment = Environment::new();
 
 /// A Kong executable with a kong.conf and a prefix of its own. Dropping it deletes them.
@@ -72,8 +75,8 @@ impl TemporaryKong {
     /// Kong's command line, with the variables of the user's shell for plugins to read.
     pub fn cli_with_users_variables(&self) -> Cli {
         let identity = self.adapter.identity();
-        // On a node, the variables come from Kong's master. Here none runs, so the identity has
-        // none. `likely_variables` gives those of this process, but never root's to another user.
+        // The adapter reads the variables from Kong's master process, but none runs here. So use
+        // those of this process. `likely_variables` never passes root's variables to another user.
         let with_variables = Identity {
             variables: identity.likely_variables(),
             ..Arc::unwrap_or_clone(identity)
@@ -88,8 +91,8 @@ impl TemporaryKong {
             cli,
             dialect,
             prefix: &self.config.prefix,
-            // Lua also searches this directory. In the user's, it would find modules that the
-            // release lacks.
+            // Lua also searches the working directory. If that were the user's, Kong could load
+            // modules from there, and so hide that the release lacks them.
             working_dir: self.work_dir(),
             environment: &NO_SETTINGS,
             timeout: limits.command,
@@ -166,7 +169,8 @@ fn must_drop_root_for(bin: &Path) -> bool {
             state_dir: &default_state_dir(),
         };
         let identity = Identity::find(paths, ProcessTree::of(&prefix).as_ref());
-        identity.rights.drops_root() && identity.source != Source::Guess
+        let is_user_known = identity.source != Source::Guess;
+        identity.rights.drops_root() && is_user_known
     };
     process::prefixes()
         .into_iter()

@@ -1,7 +1,7 @@
 //! `kctl plugin new`: creates a minimal working plugin to start from.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kctl_lint::KongTarget;
 use kctl_package::{Package, rock};
@@ -69,33 +69,9 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
             .into());
     }
 
-    let sources = [
-        ("handler.lua", HANDLER.to_owned()),
-        ("schema.lua", SCHEMA.replace("NAME", name.as_str())),
-    ];
-    let files = sources
-        .iter()
-        .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes()))
-        .collect();
-    let package = Package::new(name.clone(), files)?;
-
-    let mut contents_by_path = vec![(
-        format!("{}.rockspec", rock::stem(&package)),
-        rock::write_rockspec(&package),
-    )];
-    contents_by_path
-        .extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
-
+    let contents_by_path = render_files(&name)?;
     for (path, text) in &contents_by_path {
-        let path = root.join(path);
-        let write_error = |e: std::io::Error| {
-            Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
-                .hint("choose another --directory")
-        };
-        path.parent()
-            .map_or(Ok(()), fs::create_dir_all)
-            .map_err(write_error)?;
-        fs::write(&path, text).map_err(write_error)?;
+        write_file(&root.join(path), text)?;
     }
 
     let output = NewPluginOutput {
@@ -113,4 +89,36 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
             output.plugin
         )
     })
+}
+
+/// The path and the text of each file: the rockspec, the handler and the schema.
+fn render_files(name: &PluginName) -> Outcome<Vec<(String, String)>> {
+    let sources = [
+        ("handler.lua", HANDLER.to_owned()),
+        ("schema.lua", SCHEMA.replace("NAME", name.as_str())),
+    ];
+    let files = sources
+        .iter()
+        .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes()))
+        .collect();
+    let package = Package::new(name.clone(), files)?;
+
+    let mut contents_by_path = vec![(
+        format!("{}.rockspec", rock::stem(&package)),
+        rock::write_rockspec(&package),
+    )];
+    contents_by_path
+        .extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
+    Ok(contents_by_path)
+}
+
+fn write_file(path: &Path, text: &str) -> Result<(), Fault> {
+    let write_error = |e: std::io::Error| {
+        Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
+            .hint("choose another --directory")
+    };
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir).map_err(write_error)?;
+    }
+    fs::write(path, text).map_err(write_error)
 }

@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::Phase;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
+use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, OperationView, PluginView};
 
 use super::change::{build_policy, group_name, parse_target};
 use super::install::check::{Candidate, check_for_group, print_contents};
@@ -40,48 +40,22 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         ));
     }
     let mut options = build_options(ctx, &args).await?;
-    let group = group_name(&options.request.group).to_owned();
 
     let mut sources = Vec::new();
     let mut candidates = Vec::new();
     for (name, version) in wanted {
         let source = get_plugin(ctx, name, &args.from).await?;
         ensure_settled(&source, version)?;
-        let package = release::download(&ctx.client, &source.digest, &source.version).await?;
-        print_contents("found", &package);
-        ensure_options_are_kept(ctx, &package, &options.request).await?;
-
-        let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
-        // If the release replaces modules of Kong, its install in the source group has allowed
-        // that. So the user need not repeat --allow-shadow.
-        if !shadow_warnings.is_empty() {
-            options.allow_shadow.insert(name.to_owned());
-        }
-        warn(collect_source_warnings(ctx, &source).await?);
-        warn(shadow_warnings);
-
-        if inherits_set_nginx(ctx, &source, &group).await? {
-            options.set_nginx.insert(name.to_owned(), source.set_nginx);
-        }
-
-        let signature = args
-            .signature
-            .as_deref()
-            .map(|file| sign::read_signature(file, &package))
-            .transpose()?;
-        candidates.push(Candidate {
-            loaded: package.into(),
-            signature: signature.unwrap_or_default(),
-        });
+        candidates.push(prepare_candidate(ctx, &args, name, &source, &mut options).await?);
         sources.push(source);
     }
 
-    // The cluster stores these releases and their signatures already. Only a new signature needs an
-    // upload.
     let plugins = check_for_group(ctx, candidates, &options).await?;
     if args.rehearse {
         return rehearse::run(ctx, plugins, &options).await;
     }
+    // The cluster stores these releases and their signatures already. Only a new signature needs an
+    // upload.
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
@@ -92,6 +66,42 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
             replace_hint(fault, source)
         })?;
     follow(ctx, accepted, &plugins, &options).await
+}
+
+/// Downloads the release that the source group runs, and prints the warnings about it. Also adds
+/// the source group's `--allow-shadow` and `--set-nginx` for this plugin to `options`.
+async fn prepare_candidate(
+    ctx: &CommandContext,
+    args: &PromoteArgs,
+    name: &str,
+    source: &PluginView,
+    options: &mut InstallOptions,
+) -> Outcome<Candidate> {
+    let package = release::download(&ctx.client, &source.digest, &source.version).await?;
+    print_contents("found", &package);
+    ensure_options_are_kept(ctx, &package, &options.request).await?;
+
+    let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
+    // If the release replaces modules of Kong, its install in the source group has allowed that.
+    // So the user need not repeat --allow-shadow.
+    if !shadow_warnings.is_empty() {
+        options.allow_shadow.insert(name.to_owned());
+    }
+    warn(collect_source_warnings(ctx, source).await?);
+    warn(shadow_warnings);
+
+    if inherits_set_nginx(ctx, source, group_name(&options.request.group)).await? {
+        options.set_nginx.insert(name.to_owned(), source.set_nginx);
+    }
+
+    let signature = match &args.signature {
+        Some(file) => sign::read_signature(file, &package)?,
+        None => String::new(),
+    };
+    Ok(Candidate {
+        loaded: package.into(),
+        signature,
+    })
 }
 
 /// Finds the plugin that `fault` is about. With several plugins, the message begins with its name.
@@ -181,19 +191,7 @@ async fn collect_source_warnings(
     } = source;
     let mut warnings = Vec::new();
 
-    let request = ListOperationsRequest {
-        limit: u32::MAX,
-        ..ListOperationsRequest::default()
-    };
-    let newest = operation::fetch_operations(ctx, request)
-        .await?
-        .into_iter()
-        .filter(|view| !view.is_rehearsal_only())
-        .find(|view| view.group == *group && view.plugins.contains(name));
-    // If the newest rollout of another release has failed, the group still runs the older one.
-    if let Some(failed) =
-        newest.filter(|view| view.phase != Phase::Succeeded && view.digest != source.digest)
-    {
+    if let Some(failed) = find_failed_rollout(ctx, source).await? {
         warnings.push(format!(
             "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes \
              {version}, which {group} still has",
@@ -217,6 +215,21 @@ async fn collect_source_warnings(
         ));
     }
     Ok(warnings)
+}
+
+/// The plugin's newest operation in the source group, if it was for another release and has not
+/// succeeded. The group then still runs the release from before that operation.
+async fn find_failed_rollout(ctx: &CommandContext, source: &PluginView) -> Outcome<Option<OperationView>> {
+    let request = ListOperationsRequest {
+        limit: u32::MAX,
+        ..ListOperationsRequest::default()
+    };
+    let newest = operation::fetch_operations(ctx, request)
+        .await?
+        .into_iter()
+        .filter(|view| !view.is_rehearsal_only())
+        .find(|view| view.group == source.group && view.plugins.contains(&source.name));
+    Ok(newest.filter(|view| view.phase != Phase::Succeeded && view.digest != source.digest))
 }
 
 /// A warning for each module of the release that replaces one of a Kong of the group.

@@ -1,4 +1,7 @@
 //! `kctl plugin prune`: deletes releases from the control plane.
+//!
+//! A dry run comes first, and the user confirms its result, the *preview*. A response lists the
+//! releases to delete as `pruned`, and those that the cluster has to keep as `needed`.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +85,7 @@ async fn delete(
     };
     response.needed.extend(preview.needed);
 
-    // Report what such a first attempt has deleted.
+    // After such a retry, the response is empty. So look up what the first attempt has deleted.
     if response.pruned.is_empty() {
         response.pruned = select_gone(client, preview.pruned).await?;
         if !response.pruned.is_empty() {
@@ -94,8 +97,9 @@ async fn delete(
     Ok(response)
 }
 
-/// Those of `releases` that the cluster no longer has. A dry run that keeps none lists all it has.
+/// Those of `releases` that the cluster no longer has.
 async fn select_gone(client: &Client, mut releases: Vec<ReleaseView>) -> Outcome<Vec<ReleaseView>> {
+    // A dry run with `keep: 0` lists every stored release, either as `pruned` or as `needed`.
     let listing = PruneRequest {
         keep: Some(0),
         dry_run: true,

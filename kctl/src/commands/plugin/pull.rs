@@ -72,9 +72,8 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
         })
 }
 
-/// Reads the rock back as an install would, and returns the options with which it is the same
-/// release.
-fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
+/// The options with which an install of the written file gives the same digest and version.
+fn find_install_options(package: &Package, file_content: &[u8]) -> Outcome<Vec<String>> {
     // Only a plugin in Go has a dump: its executable's description of itself, with its version.
     // Such a plugin needs an option only if the release was given another version.
     if let Some(dump) = Dump::of(package) {
@@ -84,7 +83,11 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
         }
         return Ok(vec![format!("--as-version {}", package.version)]);
     }
+    find_options_for_rock(package, file_content)
+}
 
+/// Reads the rock back as an install would, and returns the options that this took.
+fn find_options_for_rock(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
@@ -149,15 +152,18 @@ fn write_signatures(
         files.push(file);
     }
 
-    // An install would pick up the signature that another release has left under this name.
-    if files.is_empty()
-        && first_path.exists()
-        && sign::read_signature(&first_path, package).is_err()
-    {
-        eprintln!(
-            "▲ {} is no signature of this release; delete it before you install the rock",
-            first_path.display()
-        );
+    if files.is_empty() {
+        warn_of_stale_signature(&first_path, package);
     }
     Ok(files)
+}
+
+/// Warns if `path` still has the signature of another release, which an install would pick up.
+fn warn_of_stale_signature(path: &Path, package: &Package) {
+    if path.exists() && sign::read_signature(path, package).is_err() {
+        eprintln!(
+            "▲ {} is no signature of this release; delete it before you install the rock",
+            path.display()
+        );
+    }
 }

@@ -17,7 +17,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
-use super::summary::{self, Success, describe_duration};
+use super::summary::{self, Success, describe_duration_after};
 use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
@@ -29,15 +29,7 @@ use crate::progress::show_warnings;
 
 /// Removes the plugins up to and including `step`.
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
-    let verb = if matches!(step, RemoveStep::Disable) {
-        "disable"
-    } else {
-        "remove"
-    };
-    let example = SuggestedCommand::new(&format!("plugin {verb}"))
-        .arg(args.names.join(" "))
-        .all_nodes()
-        .to_string();
+    let example = suggest_command(&args, step);
     let (target, group) = parse_target(&args.target, &example)?;
 
     // Fail before any request if the confirmation cannot be asked for.
@@ -81,6 +73,19 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         dry_run: args.flow.dry_run,
     };
     remove_batch(ctx, batch, &args.target, &args.flow).await
+}
+
+/// The command with `--all-nodes`, for the error about a missing target.
+fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
+    let verb = if matches!(step, RemoveStep::Disable) {
+        "disable"
+    } else {
+        "remove"
+    };
+    SuggestedCommand::new(&format!("plugin {verb}"))
+        .arg(args.names.join(" "))
+        .all_nodes()
+        .to_string()
 }
 
 pub async fn remove_batch(
@@ -138,17 +143,15 @@ fn describe_removal(
     let Some(view) = view else {
         return summary::indent_note(note);
     };
-    // This is `, 1.5s`, or empty. The sentences below turn it into `, in 1.5s` and ` in 1.5s`.
-    let duration = describe_duration(view);
     let result = if view.partial {
         format!(
             "▲ removed {name}, but not from every node{}.\n",
-            duration.replace(',', ", in")
+            describe_duration_after(", in ", view)
         )
     } else {
         format!(
             "✔ removed {name}{}.   undo: {}\n",
-            duration.replace(',', " in"),
+            describe_duration_after(" in ", view),
             target.add_to(SuggestedCommand::new("plugin undo").arg(name))
         )
     };
@@ -178,7 +181,7 @@ fn print_dry_run(
 ) -> Outcome {
     let operation = plan.operation.as_ref();
     let mut output = plan_to_json(plan);
-    // The preview stands even if there is nothing to do.
+    // Include the preview even if there is nothing to do.
     output["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer
         .print_report(&output, &format!("plugin/{}", preview.plugin), || {
@@ -203,7 +206,8 @@ async fn confirm(
         show_warnings(style, &plan.warnings);
         let preview = match plan.preview {
             Some(preview) => preview,
-            // The leader already has a removal with this request id.
+            // The leader already has a removal with this request id, and its answer to such a
+            // retry has no preview.
             None => {
                 ctx.client
                     .unary(PluginApi::preview_remove, request.clone())

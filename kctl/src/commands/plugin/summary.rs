@@ -65,7 +65,6 @@ pub fn describe_installs(installs: &[Success<'_>]) -> String {
 /// The lines below a result: what to do next, and what kctl did and did not check.
 pub fn describe_details(results: &[Success<'_>]) -> String {
     let mut facts = Vec::new();
-    let mut clauses = Vec::new();
     for (view, note) in results {
         let plugin = view.plugins.join(" ");
         let own_facts = advise(view, note)
@@ -73,26 +72,45 @@ pub fn describe_details(results: &[Success<'_>]) -> String {
             .chain(rehearsal_text::summarize(view))
             .chain(list_skipped_checks(view));
         facts.extend(own_facts.map(|fact| (fact, plugin.clone())));
+    }
+    facts.extend(list_traffic_facts(results));
+    // Plugins with the same fact share one line.
+    prefix_lines("  ", merge_facts(facts, results.len()))
+}
+
+/// Returns what was checked on traffic, as pairs of a sentence and a plugin. Clauses that plugins
+/// have in common get a sentence of their own, so that they are printed only once:
+///
+/// ```text
+/// checked:  "A; B; C" for gate, and "A; B" for guard
+/// result:   "Traffic: A; B." for gate and guard, and "Traffic: C." for gate
+/// ```
+fn list_traffic_facts(results: &[Success<'_>]) -> Vec<(String, String)> {
+    let mut clauses = Vec::new();
+    for (view, _) in results {
+        let plugin = view.plugins.join(" ");
         clauses.extend(split_clauses(&view.checked).map(|clause| (clause, plugin.clone())));
     }
+    let plugins_by_clause = group_by_key(clauses);
+    let clauses_by_plugins = group_by_key(plugins_by_clause.into_iter().map(|(clause, plugins)| (plugins, clause)));
 
-    // Plugins share most clauses about traffic, and differ in those about their routes. So
-    // find the plugins of each clause, and join the clauses that have the same plugins.
-    let by_plugins = group_by_key(clauses)
-        .into_iter()
-        .map(|(clause, plugins)| (plugins, clause));
-    for (plugins, clauses) in group_by_key(by_plugins) {
+    let mut facts = Vec::new();
+    for (plugins, clauses) in clauses_by_plugins {
         let fact = format!("Traffic: {}.", clauses.join("; "));
         facts.extend(plugins.into_iter().map(|plugin| (fact.clone(), plugin)));
     }
-    prefix_lines("  ", merge_facts(facts, results.len()))
+    facts
 }
 
 /// Splits a sentence at the semicolons outside of parentheses.
 fn split_clauses(sentence: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let ends_clause = move |character: char| {
-        depth += i32::from(character == '(') - i32::from(character == ')');
+        match character {
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            _ => {}
+        }
         character == ';' && depth == 0
     };
     sentence.split_terminator(ends_clause).map(str::trim_start)
@@ -141,9 +159,14 @@ fn count_loaded_nodes(view: &OperationView) -> (usize, usize) {
 
 /// The duration of the operation, as in `, 1.5s`; empty while it runs.
 pub fn describe_duration(view: &OperationView) -> String {
+    describe_duration_after(", ", view)
+}
+
+/// The duration of the operation after `prefix`; empty while it runs.
+pub fn describe_duration_after(prefix: &str, view: &OperationView) -> String {
     let ms = |t: &prost_types::Timestamp| t.seconds * 1000 + i64::from(t.nanos) / 1_000_000;
     match (&view.created_at, &view.finished_at) {
-        (Some(from), Some(to)) => format!(", {:.1}s", (ms(to) - ms(from)) as f64 / 1000.0),
+        (Some(from), Some(to)) => format!("{prefix}{:.1}s", (ms(to) - ms(from)) as f64 / 1000.0),
         _ => String::new(),
     }
 }
@@ -165,10 +188,10 @@ pub fn describe_stopped_removal(view: &OperationView) -> String {
         .map(|p| p.stop_after.as_str())
         .unwrap_or_default();
     format!(
-        "⏸ {step} is done and {} stays as it is (operation {1}).\n  \
-         continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
+        "⏸ {step} is done and {} stays as it is (operation {id}).\n  \
+         continue: kctl operation resume {id}, or roll back: kctl operation abort {id}\n",
         view.plugins.join(" "),
-        view.id
+        id = view.id
     ) + &describe_traffic_check(view)
         + &prefix_lines("  ", list_skipped_checks(view))
 }

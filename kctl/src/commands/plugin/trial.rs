@@ -24,6 +24,7 @@ mod watch;
 use kctl_kong::scratch::rehearsal::{Rehearser, Side};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
+use kctl_shared::digest::Digest;
 use kctl_shared::rehearsal::RehearsalReport;
 use serde_json::Value;
 
@@ -55,6 +56,13 @@ pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
     .await
 }
 
+/// What packing the sources gave. `--watch` compares this to see whether an edit matters.
+#[derive(PartialEq)]
+enum Contents {
+    Releases(Vec<Digest>),
+    PackError(String),
+}
+
 struct Trial<'a> {
     printer: &'a Printer,
     input: Input,
@@ -73,25 +81,33 @@ impl Trial<'_> {
             let packed = self.pack().await;
             // Run again only if packing gives other releases or another error. Other files change
             // too, such as an editor's backups or this command's own output.
-            let contents = packed
-                .as_ref()
-                .map(Packed::digests)
-                .map_err(|error| format!("{error:?}"));
+            let contents = match &packed {
+                Ok(packed) => Contents::Releases(packed.digests()),
+                Err(error) => Contents::PackError(format!("{error:?}")),
+            };
             if last_contents.as_ref() != Some(&contents) {
                 last_contents = Some(contents);
-                let outcome = match packed {
-                    Ok(packed) => self.run(&packed).await,
-                    Err(error) => Err(error),
-                };
-                match outcome {
-                    Ok(()) => {}
-                    Err(CliError::OutputClosed) => return Err(CliError::OutputClosed),
-                    // Print the error and ignore its exit code: the next edit may fix it.
-                    Err(error) => _ = report_error(error),
-                }
+                self.run_and_print_error(packed).await?;
                 eprintln!("… waiting for an edit; Ctrl-C stops\n");
             }
             watcher.wait_for_edit().await;
+        }
+    }
+
+    /// Prints an error instead of returning it, because the next edit may fix it. Fails only if
+    /// standard output is closed.
+    async fn run_and_print_error(&self, packed: Outcome<Packed>) -> Outcome {
+        let outcome = match packed {
+            Ok(packed) => self.run(&packed).await,
+            Err(error) => Err(error),
+        };
+        match outcome {
+            Ok(()) => Ok(()),
+            Err(CliError::OutputClosed) => Err(CliError::OutputClosed),
+            Err(error) => {
+                let _exit_code = report_error(error);
+                Ok(())
+            }
         }
     }
 

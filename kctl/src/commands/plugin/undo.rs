@@ -2,7 +2,7 @@
 
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
-use kctl_shared::proto::v1::{OperationView, UndoRequest};
+use kctl_shared::proto::v1::{OperationAccepted, OperationView, UndoRequest};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
@@ -40,26 +40,10 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
 
     let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
-    // If a running operation harms clients, the leader aborts it instead of starting an undo, and
-    // answers with that operation. Only a real undo has a revision in `undo_to`.
-    if let Some(aborted) = &accepted.operation
-        && aborted.undo_to == 0
+    if let Some(aborted) = find_aborted_operation(&accepted)
         && !args.flow.detach
     {
-        eprintln!(
-            "… aborting   {} {}, which harms clients",
-            aborted.kind, args.name
-        );
-        let describe_success =
-            |view: &OperationView| format!("✔ {} is as before operation {}.\n", args.name, view.id);
-        return follow_rollback(
-            ctx,
-            &aborted.id,
-            &args.flow,
-            &format!("plugin/{}", args.name),
-            describe_success,
-        )
-        .await;
+        return follow_abort(ctx, &args, aborted).await;
     }
 
     let note = accepted.note.clone();
@@ -68,6 +52,22 @@ pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         describe_undo(&args.name, view, &note)
     })
     .await
+}
+
+/// If a running operation harms clients, the leader aborts it instead of starting an undo, and
+/// answers with that operation.
+fn find_aborted_operation(accepted: &OperationAccepted) -> Option<&OperationView> {
+    let operation = accepted.operation.as_ref()?;
+    let is_undo = operation.undo_to != 0;
+    if is_undo { None } else { Some(operation) }
+}
+
+async fn follow_abort(ctx: &CommandContext, args: &UndoArgs, aborted: &OperationView) -> Outcome {
+    let name = &args.name;
+    eprintln!("… aborting   {} {name}, which harms clients", aborted.kind);
+    let describe_success = |view: &OperationView| format!("✔ {name} is as before operation {}.\n", view.id);
+    let resource_name = format!("plugin/{name}");
+    follow_rollback(ctx, &aborted.id, &args.flow, &resource_name, describe_success).await
 }
 
 fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> String {

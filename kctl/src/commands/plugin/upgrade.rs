@@ -12,7 +12,7 @@ use kctl_lint::instance::Changes;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
@@ -37,63 +37,22 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     }
     let installed = list_installed(ctx, &args).await?;
 
-    let mut servers = Servers::open(&args.source.rocks.servers.rocks_servers, &Terminal)?;
-    let mut request = Request::new(
-        Options {
-            renews_lock: true,
-            ..args.source.options()
-        },
-        Vec::new(),
-    );
-
-    // Add the rock of each named plugin to the request, in the version to install.
+    let mut upgrade = Upgrade::new(&args.source)?;
     let mut plugins = Vec::new();
-    let mut up_to_date_lines = Vec::new();
-    for (reference, plugin) in parse_arguments(&args.source, &installed)? {
-        let (Reference::Rock(requirement), Some(plugin)) = (&reference, plugin) else {
-            // Not an installed plugin, but for example the file of a dependency.
-            request.add(reference, None);
-            continue;
-        };
-        plugins.push(plugin);
-
-        let origin = find_origin(plugin, &mut servers).await?;
-        let version = match requirement.version() {
-            Some(version) => Some(version.clone()),
-            None => {
-                let newest = servers.choose(&Requirement::any(&origin.rock)).await?;
-                if compare_with_installed(&newest.file.version, plugin).is_gt() {
-                    Some(newest.file.version)
-                } else {
-                    up_to_date_lines.push(describe_up_to_date(plugin, &newest));
-                    // Request the installed version again, so that a new lock file still lists it.
-                    installed_rock_version(plugin)
-                }
+    for argument in parse_arguments(&args.source, &installed)? {
+        match argument {
+            (Reference::Rock(requirement), Some(plugin)) => {
+                plugins.push(plugin);
+                upgrade.add_plugin(ctx, &args.source, plugin, &requirement).await?;
             }
-        };
-        let Some(version) = version else {
-            // The plugin is up to date, and has no recorded rock to request again.
-            continue;
-        };
-
-        let choice = inherit_options(ctx, &args.source, plugin, &version).await?;
-        let rock = Requirement::exactly(&origin.rock, version);
-        request.add(Reference::Rock(rock), Some(choice));
-        request.add_origin(origin);
+            // Not an installed plugin, but for example the file of a dependency.
+            (reference, _) => upgrade.request.add(reference, None),
+        }
     }
 
-    let are_all_up_to_date = up_to_date_lines.len() == plugins.len();
+    let are_all_up_to_date = upgrade.up_to_date_lines.len() == plugins.len();
     if are_all_up_to_date {
-        let names: Vec<String> = plugins
-            .iter()
-            .map(|plugin| format!("plugin/{}", plugin.name))
-            .collect();
-        let no_operation = None::<()>;
-        return ctx
-            .printer
-            .print_value(&no_operation, &names.join("\n"), || {
-                up_to_date_lines.concat()
-            });
+        return print_up_to_date(ctx, &plugins, &upgrade.up_to_date_lines);
     }
 
     // Without a target, upgrade the nodes that have the plugins.
@@ -102,7 +61,64 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         // A plugin that was installed with `--all-nodes` lists no nodes.
         args.target.all_nodes = args.target.nodes.is_empty();
     }
-    apply::install_and_apply(ctx, args, request).await
+    apply::install_and_apply(ctx, args, upgrade.request).await
+}
+
+/// Collects the rocks to install.
+struct Upgrade {
+    servers: Servers,
+    request: Request,
+    /// One line for each plugin that has no newer version.
+    up_to_date_lines: Vec<String>,
+}
+
+impl Upgrade {
+    fn new(args: &SourceArgs) -> Outcome<Self> {
+        let servers = Servers::open(&args.rocks.servers.rocks_servers, &Terminal)?;
+        let options = Options {
+            renews_lock: true,
+            ..args.options()
+        };
+        Ok(Self {
+            servers,
+            request: Request::new(options, Vec::new()),
+            up_to_date_lines: Vec::new(),
+        })
+    }
+
+    /// Requests the plugin's rock, in the version of `requirement` or else in the newest.
+    async fn add_plugin(&mut self, ctx: &CommandContext, args: &SourceArgs, plugin: &PluginView, requirement: &Requirement) -> Outcome {
+        let origin = find_origin(plugin, &mut self.servers).await?;
+        if let Some(version) = requirement.version() {
+            return self.add_rock(ctx, args, plugin, origin, version.clone()).await;
+        }
+
+        let newest = self.servers.choose(&Requirement::any(&origin.rock)).await?;
+        if compare_with_installed(&newest.file.version, plugin).is_gt() {
+            return self.add_rock(ctx, args, plugin, origin, newest.file.version).await;
+        }
+
+        self.up_to_date_lines.push(describe_up_to_date(plugin, &newest));
+        // Request the installed version again, so that a new lock file still lists it.
+        if let Some(version) = installed_rock_version(plugin) {
+            self.add_rock(ctx, args, plugin, origin, version).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_rock(&mut self, ctx: &CommandContext, args: &SourceArgs, plugin: &PluginView, origin: RockOrigin, version: RockVersion) -> Outcome {
+        let choice = inherit_options(ctx, args, plugin, &version).await?;
+        let rock = Requirement::exactly(&origin.rock, version);
+        self.request.add(Reference::Rock(rock), Some(choice));
+        self.request.add_origin(origin);
+        Ok(())
+    }
+}
+
+fn print_up_to_date(ctx: &CommandContext, plugins: &[&PluginView], lines: &[String]) -> Outcome {
+    let names: Vec<String> = plugins.iter().map(|plugin| format!("plugin/{}", plugin.name)).collect();
+    let no_operation = None::<()>;
+    ctx.printer.print_value(&no_operation, &names.join("\n"), || lines.concat())
 }
 
 fn describe_up_to_date(plugin: &PluginView, newest: &Offer) -> String {
@@ -197,10 +213,14 @@ async fn inherit_options(
     let changes =
         Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
     let version_override = choose_version_override(plugin, version);
-    // An instance (`--as`) is packed from its original plugin, and renamed again.
+    let (name_in_rock, instance) = match changes.original {
+        // The user has renamed the plugin with `--as`. Pack the original, and rename it again.
+        Some(original) => (original, Some(plugin.name.clone())),
+        None => (plugin.name.clone(), None),
+    };
     Ok(PluginChoice {
-        instance: changes.original.is_some().then(|| plugin.name.clone()),
-        name: changes.original.or(Some(plugin.name.clone())),
+        instance,
+        name: Some(name_in_rock),
         priority: args.priority.or(changes.priority),
         as_version: args.as_version.clone().or(version_override),
     })

@@ -58,8 +58,10 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     let name = args.source.name.as_deref();
     let mut plugins = all_plugins(&ctx.client).await?;
     let mut nodes = all_nodes(ctx).await?;
-    plugins.retain(|plugin| group.is_none_or(|group| plugin.group == group));
-    nodes.retain(|node| group.is_none_or(|group| node.group == group));
+    if let Some(group) = group {
+        plugins.retain(|plugin| plugin.group == group);
+        nodes.retain(|node| node.group == group);
+    }
     let groups: BTreeSet<&str> = plugins
         .iter()
         .map(|p| p.group.as_str())
@@ -80,17 +82,7 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     };
     let mut reports = Vec::new();
     for group in &groups {
-        let nodes: Vec<&NodeView> = nodes.iter().filter(|node| node.group == *group).collect();
-        let releases = download_releases(
-            ctx,
-            plugins.iter().filter(|plugin| plugin.group == *group),
-            &nodes,
-        )
-        .await?;
-        reports.extend(check_releases(check, group, &releases, name)?);
-        let mut unmanaged = report_unmanaged_plugins(check, group, &nodes);
-        unmanaged.retain(|entry| name.is_none_or(|name| entry.report.plugin == name));
-        reports.extend(unmanaged);
+        reports.extend(check_group(ctx, check, group, &plugins, &nodes, name).await?);
     }
     if let Some(name) = name
         && reports.is_empty()
@@ -102,6 +94,28 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     }
 
     print_reports(ctx, args, &reports, &nodes, groups.len())
+}
+
+/// Reports on the managed and the unmanaged plugins of one group, or on `only_plugin`.
+async fn check_group<'a>(
+    ctx: &CommandContext,
+    check: UpgradeCheck<'_>,
+    group: &'a str,
+    plugins: &'a [PluginView],
+    nodes: &'a [NodeView],
+    only_plugin: Option<&str>,
+) -> Outcome<Vec<InstalledReport<'a>>> {
+    let group_plugins = plugins.iter().filter(|plugin| plugin.group == group);
+    let group_nodes: Vec<&NodeView> = nodes.iter().filter(|node| node.group == group).collect();
+    let releases = download_releases(ctx, group_plugins, &group_nodes).await?;
+    let mut reports = check_releases(check, group, &releases, only_plugin)?;
+
+    let mut unmanaged = report_unmanaged_plugins(check, group, &group_nodes);
+    if let Some(name) = only_plugin {
+        unmanaged.retain(|entry| entry.report.plugin == name);
+    }
+    reports.extend(unmanaged);
+    Ok(reports)
 }
 
 /// Lints the releases of a group, or only those of `only_plugin`.
@@ -177,7 +191,8 @@ fn print_reports(
 }
 
 impl Release<'_> {
-    /// The oldest version of Kong besides `target` that runs this release.
+    /// The version of Kong that the upgrade to `target` starts from. If the nodes with this release
+    /// run several other versions, it is the oldest.
     fn find_current_kong(&self, target: KongTarget) -> Option<KongTarget> {
         let running = self
             .nodes

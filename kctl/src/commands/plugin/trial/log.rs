@@ -1,7 +1,11 @@
 //! Picks the plugin's own lines from Kong's error log, for the output of `kctl plugin try`. Pure.
 //!
 //! An *entry* of that log begins with a header, which has its time and level, and may have several
-//! lines.
+//! lines. This one is from `kong.log.warn("slow")` in the plugin `gate`:
+//!
+//! ```text
+//! 2026/01/02 10:00:00 [warn] 7#0: *1 [kong] handler.lua:12 [gate] slow, client: 127.0.0.1, …
+//! ```
 
 use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line};
 use kctl_rehearsal::run::Call;
@@ -34,7 +38,8 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
         let Some(line) = line else {
             continue;
         };
-        // A line with a place is the plugin's own, even if it then throws the same text.
+        // A plugin may log a text and then throw it. Keep its own line, which has a place, and drop
+        // only Kong's report of the error.
         let is_from_kong = line.place.is_empty();
         if is_from_kong && quotes_uncaught_error(&entry, calls) {
             continue;
@@ -118,7 +123,8 @@ fn parse_own_entry(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
         .text
         .strip_prefix(&format!("[{}]", release.plugin()));
     let place = find_place(&message, release);
-    if place.is_none() && after_name.is_none() {
+    let is_from_plugin = place.is_some() || after_name.is_some();
+    if !is_from_plugin {
         return None;
     }
     Some(LogLine {
@@ -142,21 +148,30 @@ fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
     })
 }
 
-/// An entry names its file without the directory, and Kong has a `handler.lua` too. So the
-/// release's file counts only if that line of it looks like logging.
+/// Finds the `FILE:LINE` of the plugin that has logged the message.
+///
+/// A message names its file without the directory, and Kong has a `handler.lua` too. So a file of
+/// the plugin matches only if it also has a call that logs in that line.
 fn find_place(message: &LuaMessage<'_>, release: &Staged<'_>) -> Option<String> {
+    for (path, code) in release.loaded.package.installed_files() {
+        let file_name = path.rsplit('/').next();
+        if file_name == Some(message.file) && looks_like_logging(code, message.line as usize) {
+            return Some(format!("{}:{}", release.source_path(&path), message.line));
+        }
+    }
+    None
+}
+
+/// `line_number` counts from 1.
+fn looks_like_logging(code: &[u8], line_number: usize) -> bool {
     const WORDS: [&str; 7] = [
         "log", "print", "debug(", "info(", "notice(", "warn(", "err(",
     ];
 
-    let index = (message.line as usize).checked_sub(1)?;
-    let logs_there = |code: &[u8]| {
-        let code = String::from_utf8_lossy(code);
-        let line = code.lines().nth(index).unwrap_or_default().to_lowercase();
-        WORDS.iter().any(|word| line.contains(word))
+    let Some(index) = line_number.checked_sub(1) else {
+        return false;
     };
-    let mut files = release.loaded.package.installed_files();
-    let (path, _) = files
-        .find(|(path, code)| path.rsplit('/').next() == Some(message.file) && logs_there(code))?;
-    Some(format!("{}:{}", release.source_path(&path), message.line))
+    let code = String::from_utf8_lossy(code);
+    let line = code.lines().nth(index).unwrap_or_default().to_lowercase();
+    WORDS.iter().any(|word| line.contains(word))
 }

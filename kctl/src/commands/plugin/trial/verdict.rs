@@ -23,19 +23,25 @@ const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
 
 /// The uncaught errors among `calls`.
 pub fn find_errors(calls: &[Call], release: &Staged<'_>) -> Vec<Fault> {
-    let describe = |call: &Call| {
-        let error = release.with_source_paths(call.error.as_ref()?);
-        let error = escape(error.lines().next().unwrap_or_default());
-        let code = match (call.phase, call.is_timer) {
-            (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
-            _ => Code::PLUGIN_THROWS,
-        };
-        let timer = if call.is_timer { "a timer of " } else { "" };
-        let phase = phase_name(call.phase);
-        let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
-        Some(Fault::new(code, message).hint(call.need.map_or(FIX_HINT.into(), describe_need)))
+    let mut faults = Vec::new();
+    for call in calls {
+        if let Some(error) = &call.error {
+            faults.push(describe_error(call, &release.with_source_paths(error)));
+        }
+    }
+    faults
+}
+
+fn describe_error(call: &Call, error: &str) -> Fault {
+    let error = escape(error.lines().next().unwrap_or_default());
+    let code = match (call.phase, call.is_timer) {
+        (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
+        _ => Code::PLUGIN_THROWS,
     };
-    calls.iter().filter_map(describe).collect()
+    let timer = if call.is_timer { "a timer of " } else { "" };
+    let phase = phase_name(call.phase);
+    let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
+    Fault::new(code, message).hint(call.need.map_or(FIX_HINT.into(), describe_need))
 }
 
 fn phase_name(phase: Phase) -> &'static str {
@@ -58,32 +64,34 @@ pub fn check_answer(
     exchange: &Exchange,
     intended: IntendedEffects,
 ) -> Option<Fault> {
-    let fault = |code, what: &str| Fault::new(code, format!("{} {what}", request.head));
-    let fault = match exchange.answer {
-        Answer::Response { status, .. } => check_status(request, status, intended)?,
+    let fault = |code, what: &str| Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT));
+    let problem = match exchange.answer {
+        Answer::Response { status, .. } => check_status(request, status, intended),
         // The author has accepted a slow plugin, which includes a timeout.
-        Answer::TimedOut if intended.slower => return None,
-        Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time").hint(FIX_HINT),
-        Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer").hint(FIX_HINT),
-        Answer::Crashed => fault(
-            Code::WORKERS_CRASH,
-            "crashed Kong's worker or the plugin's server",
-        )
-        .hint(FIX_HINT),
+        Answer::TimedOut if intended.slower => None,
+        Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
+        Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer"),
+        Answer::Crashed => fault(Code::WORKERS_CRASH, "crashed Kong's worker or the plugin's server"),
     };
-    Some(match exchange.calls.iter().find_map(|call| call.need) {
-        Some(need) => fault.hint(describe_need(need)),
-        None => fault,
-    })
+    // An unmet need is the likely cause, so it replaces the hint.
+    match exchange.calls.iter().find_map(|call| call.need) {
+        Some(need) => problem.map(|problem| problem.hint(describe_need(need))),
+        None => problem,
+    }
+}
+
+/// Whether `--accept rejections` covers this status. It does not override `--probe-status`.
+fn is_accepted_rejection(request: &Request, status: u16, intended: IntendedEffects) -> bool {
+    if request.head.status.is_some() {
+        return false;
+    }
+    intended.rejections && (400..500).contains(&status)
 }
 
 fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
     let head = &request.head;
-    let expects_certain_status = head.status.is_some();
-    let is_accepted =
-        intended.rejections && (400..500).contains(&status) && !expects_certain_status;
     let message = match request.origin {
-        Origin::Probe if is_accepted => return None,
+        Origin::Probe if is_accepted_rejection(request, status, intended) => return None,
         Origin::Probe => match head.check(status) {
             Ok(_) => return None,
             Err(message) => message,
@@ -150,7 +158,11 @@ fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
     .hint(hint)
 }
 
-/// Each `require` on the way puts its module before the actual error.
+/// Removes the prefix that each nested `require` puts before the actual error:
+///
+/// ```text
+/// error loading module 'a': error loading module 'b': ERROR
+/// ```
 fn strip_loader_prefixes(mut reason: &str) -> &str {
     while reason.starts_with(phrases::MODULE_DOES_NOT_LOAD)
         && let Some((_, rest)) = reason.split_once("': ")

@@ -43,28 +43,14 @@ pub async fn run(
         .inspect_err(|_| directory.remove_if_empty())?;
     let daemons = Daemons::start(&directory, config, &request)
         .inspect_err(|_| directory.remove_if_empty())?;
-    // Not earlier: the errors above may refer the user to a cluster.
+    // From here on, the commands that messages suggest get `--local`. The errors above must not,
+    // because they may refer the user to a cluster.
     output::suggest_local_commands();
     let client = daemons.client.clone();
     let gateway = daemons.gateway.clone();
 
     let work = async {
-        let kong = daemons.wait_until_ready().await?;
-        // A command that shows or steers an operation must not wait for that operation to end.
-        if request.effect != Effect::Intervenes {
-            settle::finish_earlier_work(&client, &request).await?;
-        }
-        if request.changes_plugins {
-            warn_of_other_nodes(&kong);
-        }
-        // To tell whether the change harms clients, the agent needs the traffic from before it.
-        if request.is_watched && !gateway.has_traffic_history() {
-            plain_note!(
-                "… measuring the traffic for {BASELINE:?}, \
-                 because Kong has no access log with times"
-            );
-            tokio::time::sleep(BASELINE).await;
-        }
+        prepare_for_command(&daemons, &request).await?;
 
         // Until `end_command`, a repeat of an undo or a removal counts as a retry of this one.
         directory.begin_command(&mut cli.command)?;
@@ -90,6 +76,27 @@ pub async fn run(
 
     daemons.stop();
     outcome
+}
+
+/// Waits for the daemons, for the work of earlier commands, and for a baseline of the traffic.
+async fn prepare_for_command(daemons: &Daemons, request: &Request) -> Outcome {
+    let kong = daemons.wait_until_ready().await?;
+    // A command that shows or steers an operation must not wait for that operation to end.
+    if request.effect != Effect::Intervenes {
+        settle::finish_earlier_work(&daemons.client, request).await?;
+    }
+    if request.changes_plugins {
+        warn_of_other_nodes(&kong);
+    }
+    // To tell whether the change harms clients, the agent needs the traffic from before it.
+    if request.is_watched && !daemons.gateway.has_traffic_history() {
+        plain_note!(
+            "… measuring the traffic for {BASELINE:?}, \
+             because Kong has no access log with times"
+        );
+        tokio::time::sleep(BASELINE).await;
+    }
+    Ok(())
 }
 
 fn warn_of_other_nodes(kong: &KongFacts) {

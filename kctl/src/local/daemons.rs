@@ -54,7 +54,7 @@ pub struct Daemons {
     node: NodeId,
     prefix: PathBuf,
     /// What the agent first observed of Kong.
-    kong: watch::Receiver<Option<KongFacts>>,
+    kong_facts: watch::Receiver<Option<KongFacts>>,
     /// The error with which a daemon has ended.
     failure: watch::Receiver<Option<Fault>>,
     stop: CancellationToken,
@@ -117,17 +117,7 @@ impl Daemons {
         let client = Client::local(url.clone(), network.clone())?;
         let (failure_sender, failure) = watch::channel(None);
 
-        // The member is never stopped, and ends with the process. That loses nothing, because it
-        // syncs each write to disk before it acknowledges it.
-        let ports = ports::Ports {
-            network: network.clone(),
-            ..ports::Ports::default()
-        };
-        spawn(failure_sender.clone(), async move || {
-            server::run(member, ports, CancellationToken::new())
-                .await
-                .map(|()| DaemonEnd::Stopped)
-        })?;
+        spawn_member(member, network.clone(), failure_sender.clone())?;
 
         // The agent may repair Kong only in a command that changes it anyway.
         let config = Config {
@@ -138,7 +128,7 @@ impl Daemons {
         let kong_config = config.kong()?;
         let prefix = kong_config.prefix.clone();
         let gateway = Arc::new(Kong::new(kong_config));
-        let (facts_sender, kong) = watch::channel(None);
+        let (facts_sender, kong_facts) = watch::channel(None);
         let stop = CancellationToken::new();
         let node = config.node.clone();
         let embedded_agent = EmbeddedAgent {
@@ -157,7 +147,7 @@ impl Daemons {
             gateway,
             node,
             prefix,
-            kong,
+            kong_facts,
             failure,
             stop,
             agent,
@@ -180,7 +170,7 @@ impl Daemons {
         };
         wait_for_start(&self.client, has_reported).await?;
         // The agent's thread sends these facts before the agent connects, so they are present.
-        Ok(self.kong.borrow().clone().unwrap_or_default())
+        Ok(self.kong_facts.borrow().clone().unwrap_or_default())
     }
 
     /// Returns once a daemon has ended by itself.
@@ -203,6 +193,21 @@ impl Daemons {
     }
 }
 
+/// Starts the member. It is never stopped, and ends with the process. That loses nothing, because
+/// it syncs each write to disk before it acknowledges it.
+fn spawn_member(config: MemberConfig, network: Arc<InProcess>, failure_sender: watch::Sender<Option<Fault>>) -> Result<(), Fault> {
+    let ports = ports::Ports {
+        network,
+        ..ports::Ports::default()
+    };
+    spawn(failure_sender, async move || {
+        server::run(config, ports, CancellationToken::new())
+            .await
+            .map(|()| DaemonEnd::Stopped)
+    })?;
+    Ok(())
+}
+
 /// What the agent's thread needs.
 struct EmbeddedAgent {
     config: Config,
@@ -217,7 +222,8 @@ struct EmbeddedAgent {
 impl EmbeddedAgent {
     /// Runs the agent until it fails or is stopped, or until a signal arrives, which it returns.
     async fn run(self) -> Result<DaemonEnd, Fault> {
-        let (rejection, rejections) = watch::channel(None);
+        // The agent reports here each error with which the member rejects it.
+        let (rejection_sender, rejections) = watch::channel(None);
         let agent = async {
             // Wait for the leader here: an agent that finds none pauses before its next try.
             let (_, election) = tokio::join!(
@@ -231,7 +237,7 @@ impl EmbeddedAgent {
             let ports = entry::Ports {
                 gateway: self.gateway.clone(),
                 network: self.network,
-                rejection,
+                rejection: rejection_sender,
             };
             // The `select!` below stops the agent by dropping it.
             let never_cancelled = CancellationToken::new();
@@ -277,7 +283,8 @@ fn spawn(
         .map_err(internal)
 }
 
-/// Returns once the member rejects the agent for good.
+/// Returns an error once the member rejects the agent in a way that no retry can cure: their stored
+/// states do not match. Returns `None` if the agent ends first.
 async fn wait_for_permanent_rejection(
     mut rejections: watch::Receiver<Option<Fault>>,
 ) -> Option<Fault> {
@@ -341,22 +348,27 @@ async fn wait_for_start(
 /// Returns the signal that ends the command. During a change, the first Ctrl-C only prints a note,
 /// because the agent may still have to roll the change back.
 async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
-    let kinds = [
-        SignalKind::interrupt(),
-        SignalKind::terminate(),
-        SignalKind::hangup(),
-    ];
-    let signals: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
-    let mut signals =
-        signals.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot handle signals: {e}")))?;
+    let listen = |kind: SignalKind| {
+        signal(kind).map_err(|e| Fault::new(Code::INTERNAL, format!("cannot handle signals: {e}")))
+    };
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
 
     let mut is_first_ctrl_c = true;
     loop {
-        let (_, index, _) =
-            futures_util::future::select_all(signals.iter_mut().map(|s| Box::pin(s.recv()))).await;
+        let kind = tokio::select! {
+            biased;
+            _ = interrupt.recv() => SignalKind::interrupt(),
+            _ = terminate.recv() => SignalKind::terminate(),
+            _ = hangup.recv() => SignalKind::hangup(),
+        };
         let view = client.status().await.unwrap_or_default();
-        let is_ctrl_c = kinds[index] == SignalKind::interrupt();
-        if is_ctrl_c && settle::is_working(&view) && is_first_ctrl_c {
+        // Only Ctrl-C gets a note. After a hangup there may be no terminal to print to.
+        if kind != SignalKind::interrupt() {
+            return Ok(kind);
+        }
+        if is_first_ctrl_c && settle::is_working(&view) {
             is_first_ctrl_c = false;
             eprintln!(
                 "\nfinishing the change, which may still be rolled back; to stop at once, \
@@ -364,10 +376,9 @@ async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
             );
             continue;
         }
-        // After a hangup there may be no terminal to print to.
-        if is_ctrl_c && settle::is_unfinished(&view) {
+        if settle::is_unfinished(&view) {
             eprintln!("\nstopped in the middle of a change; to finish it: kctl status --local");
         }
-        return Ok(kinds[index]);
+        return Ok(kind);
     }
 }

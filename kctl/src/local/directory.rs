@@ -23,7 +23,7 @@ use kctl_net::tls::write_private;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use crate::cli::{Command, ConfigCommand, PluginCommand};
+use crate::cli::{Command, ConfigCommand, FlowArgs, PluginCommand};
 
 const VARIABLE: &str = "KCTL_LOCAL_DIR";
 const HINT: &str =
@@ -92,6 +92,12 @@ fn choose_root() -> Option<PathBuf> {
     Some(state_home.join("kctl"))
 }
 
+fn create_and_resolve(dir: &Path) -> io::Result<PathBuf> {
+    let dir = std::path::absolute(dir)?;
+    make_directories(&dir)?;
+    dir.canonicalize()
+}
+
 fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(
         Code::STATE_DIR,
@@ -114,9 +120,9 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     }
 
     let is_used = root.join("state").exists();
-    // If the directory is in use and only one of its parents is writable by others, just warn. Kong
-    // already loads plugins from it, and the user must be able to remove them.
-    if is_used && metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0) {
+    let is_only_parent_exposed = metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0);
+    // Only warn: Kong already loads plugins from here, and the user must be able to remove them.
+    if is_used && is_only_parent_exposed {
         eprintln!(
             "▲ {exposure}, so others can replace {}; give that directory to root alone",
             root.display()
@@ -145,9 +151,8 @@ impl Directory {
         let given = choose_root()
             .ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
         check_exposure(&given)?;
-        let root = std::path::absolute(&given)
-            .and_then(|root| make_directories(&root).and_then(|()| root.canonicalize()));
-        let directory = Self::lock(&root.map_err(|error| directory_error(&given, error))?)?;
+        let root = create_and_resolve(&given).map_err(|error| directory_error(&given, error))?;
+        let directory = Self::lock(&root)?;
         directory
             .check()
             .inspect_err(|_| directory.remove_if_empty())?;
@@ -193,7 +198,7 @@ impl Directory {
         if owner != rustix::process::geteuid().as_raw() {
             return Err(other_owner_error(root, owner));
         }
-        if !self.config().exists() && (self.lua().exists() || self.state().exists()) {
+        if self.has_foreign_data() {
             let message = format!(
                 "{} has a `lua` or `state` that is not from --local",
                 root.display()
@@ -201,6 +206,14 @@ impl Directory {
             return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(HINT));
         }
         Ok(())
+    }
+
+    /// `--local` writes local.toml first, so it has created no `lua` or `state` without that file.
+    fn has_foreign_data(&self) -> bool {
+        if self.config().exists() {
+            return false;
+        }
+        self.lua().exists() || self.state().exists()
     }
 
     /// Leaves no trace of a first command that failed before it stored anything.
@@ -283,25 +296,8 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`.
     pub fn begin_command(&self, command: &mut Command) -> Result<(), Fault> {
-        let (command_key, flow) = match command {
-            Command::Plugin(PluginCommand::Undo(args)) => (
-                format!("undo {} {:?} {:?}", args.name, args.to, args.rollout),
-                &mut args.flow,
-            ),
-            Command::Plugin(PluginCommand::Remove(args)) => {
-                let removal = &mut args.removal;
-                (
-                    format!(
-                        "remove {:?} {:?} {:?}",
-                        removal.names, args.step, removal.rollout
-                    ),
-                    &mut removal.flow,
-                )
-            }
-            Command::Config(ConfigCommand::Undo(args)) => {
-                (format!("config undo {:?}", args.to), &mut args.flow)
-            }
-            _ => return Ok(()),
+        let Some((command_key, flow)) = identify_undo_or_removal(command) else {
+            return Ok(());
         };
         // A dry run changes nothing, and the user's own --request-id already marks a retry.
         if flow.dry_run || flow.request_id.is_some() {
@@ -328,5 +324,25 @@ impl Directory {
 
     fn unfinished_file(&self) -> PathBuf {
         self.state().join("unfinished")
+    }
+}
+
+/// Returns a key that is equal for repeats of the command, and the flags with its request id.
+fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowArgs)> {
+    match command {
+        Command::Plugin(PluginCommand::Undo(args)) => {
+            let key = format!("undo {} {:?} {:?}", args.name, args.to, args.rollout);
+            Some((key, &mut args.flow))
+        }
+        Command::Plugin(PluginCommand::Remove(args)) => {
+            let removal = &mut args.removal;
+            let key = format!("remove {:?} {:?} {:?}", removal.names, args.step, removal.rollout);
+            Some((key, &mut removal.flow))
+        }
+        Command::Config(ConfigCommand::Undo(args)) => {
+            let key = format!("config undo {:?}", args.to);
+            Some((key, &mut args.flow))
+        }
+        _ => None,
     }
 }

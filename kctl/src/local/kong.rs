@@ -39,7 +39,8 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
 
     let kong = discover(&stored, request).await?;
     ensure_same_kong(directory, &stored, &kong)?;
-    ensure_no_agent(directory, &kong)?;
+    ensure_no_agent(&kong)?;
+    ensure_no_other_lua_dir(directory, &kong)?;
     let lock = DirectoryLock::acquire(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
     ensure_user_may_control(&kong)?;
 
@@ -67,25 +68,7 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
 
 /// Finds Kong from the options and the stored paths; the options win.
 async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installation> {
-    let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
-    let conf = absolute(&request.conf)?;
-    let prefix = absolute(&request.prefix)?;
-    // The stored prefix belongs to the stored kong.conf.
-    let stored_prefix = match (&conf, &stored.conf) {
-        (Some(conf), Some(stored_conf)) if !process::is_same_path(conf, stored_conf) => None,
-        _ => stored.prefix.clone(),
-    };
-    let hints = KongSection {
-        // Collecting the components drops a trailing slash.
-        prefix: prefix
-            .map(|prefix| prefix.components().collect())
-            .or(stored_prefix),
-        conf: conf.or(stored.conf.clone()),
-        // Search for the executable again, because an upgrade of Kong may have moved it.
-        bin: None,
-        ..stored.clone()
-    };
-
+    let hints = merge_paths(stored, request)?;
     let result = match discovery::find_kong(&hints).await {
         // Fall back on the stored executable, because `sudo` has a PATH of its own.
         Err(fault) if fault.code == Code::KONG_NOT_FOUND && stored.bin.is_some() => {
@@ -108,6 +91,27 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
     })
 }
 
+fn merge_paths(stored: &KongSection, request: &Request) -> Outcome<KongSection> {
+    let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
+    let conf = absolute(&request.conf)?;
+    let prefix = absolute(&request.prefix)?;
+    // The stored prefix belongs to the stored kong.conf, so ignore it if `--conf` names another.
+    let stored_prefix = match (&conf, &stored.conf) {
+        (Some(conf), Some(stored_conf)) if !process::is_same_path(conf, stored_conf) => None,
+        _ => stored.prefix.clone(),
+    };
+    Ok(KongSection {
+        // Collecting the components drops a trailing slash.
+        prefix: prefix
+            .map(|prefix| prefix.components().collect())
+            .or(stored_prefix),
+        conf: conf.or(stored.conf.clone()),
+        // Search for the executable again, because an upgrade of Kong may have moved it.
+        bin: None,
+        ..stored.clone()
+    })
+}
+
 /// Fails if the directory has the plugins of another Kong. A directory that manages nothing yet may
 /// switch to another Kong, so that the user can correct a wrong `--conf`.
 fn ensure_same_kong(
@@ -121,11 +125,7 @@ fn ensure_same_kong(
     if process::is_same_path(conf, &kong.conf) {
         return Ok(());
     }
-    // The agent's state file (the ledger) has the plugins and configurations that it manages.
-    let spec = Ledger::peek(&directory.agent())
-        .ok()
-        .and_then(|state| state.spec);
-    if spec.is_none_or(|spec| spec.plugins.is_empty() && spec.configs.is_none()) {
+    if !manages_anything(directory) {
         return Ok(());
     }
 
@@ -138,16 +138,28 @@ fn ensure_same_kong(
         .hint("for another Kong, set KCTL_LOCAL_DIR to another directory"))
 }
 
-/// Fails if this Kong has an agent, even a stopped one, or plugins from another `--local`
-/// directory.
-fn ensure_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
+/// Whether the agent's state file (the ledger) lists plugins or configurations to manage.
+fn manages_anything(directory: &Directory) -> bool {
+    let state = Ledger::peek(&directory.agent()).ok();
+    match state.and_then(|state| state.spec) {
+        Some(spec) => !spec.plugins.is_empty() || spec.configs.is_some(),
+        None => false,
+    }
+}
+
+/// Fails if this Kong has an agent, even a stopped one.
+fn ensure_no_agent(kong: &Installation) -> Result<(), Fault> {
     if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
         && let Ok(agent_kong) = agent.kong()
         && process::is_same_path(&agent_kong.prefix, &kong.prefix)
     {
         return Err(agent_error(kong));
     }
+    Ok(())
+}
 
+/// Fails if kong.conf loads plugins from the directory of an agent, or of another `--local`.
+fn ensure_no_other_lua_dir(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
     // An empty configuration has the agent's defaults.
     let default_lua_dir = Config::parse("", Path::new(""))?.lua_dir;
     let is_allowed = |dir: &PathBuf| {

@@ -40,72 +40,99 @@ pub struct Request {
 impl Request {
     /// `None` if the command needs no embedded daemons.
     pub fn of(cli: &Cli, matches: &ArgMatches) -> Outcome<Option<Self>> {
-        let (noun, noun_matches) = matches.subcommand().unwrap_or(("", matches));
-        let (verb, args) = noun_matches.subcommand().unwrap_or(("", noun_matches));
-        // clap rejects a question about an id that the command does not have, so look for it first.
-        let is_given = |id: &str| {
-            args.ids().any(|known| known == id)
-                && args.value_source(id) == Some(ValueSource::CommandLine)
-        };
-        let usage_error = |message: String, hint: &str| {
-            Err(CliError::usage(Code::TARGET_REQUIRED, message, hint))
-        };
-
+        let line = CommandLine::of(matches);
         let conf = cli.global.conf.clone();
         let prefix = cli.global.prefix.clone();
         if !cli.global.local {
-            // These commands have `--conf` or `--prefix` as options of their own.
-            let has_own_options = matches!((noun, verb), ("doctor" | "conf", _) | ("node", "init"));
-            if has_own_options || (conf.is_none() && prefix.is_none()) {
-                return Ok(None);
+            if conf.is_some() || prefix.is_some() {
+                line.ensure_takes_paths_without_local()?;
             }
-            return usage_error(
-                "--conf and --prefix need --local".into(),
-                "add --local, or leave them out",
-            );
-        }
-
-        // `kctl doctor --local` examines Kong directly.
-        if noun == "doctor" {
             return Ok(None);
         }
-        let Some(usual_effect) = Effect::of(noun, verb) else {
-            let command = [noun, verb].join(" ");
-            let message = format!("kctl {} does not take --local", command.trim());
-            return usage_error(message, "leave --local out");
-        };
-        let effect = if is_given("dry_run") {
+        // `kctl doctor --local` examines Kong directly.
+        if line.noun == "doctor" {
+            return Ok(None);
+        }
+
+        let usual_effect = line.find_usual_effect()?;
+        let effect = if line.has_option("dry_run") {
             Effect::Reads
         } else {
             usual_effect
         };
-
-        // These commands name their node or group with an argument of the same id.
-        let is_operand = |id: &str| matches!((noun, id), ("node", "nodes") | ("group", "group"));
-        if let Some((_, option)) = CLUSTER_OPTIONS
-            .into_iter()
-            .find(|(id, _)| is_given(id) && !is_operand(id))
-        {
-            return usage_error(
-                format!("{option} is for a cluster, and --local uses none"),
-                "leave one of them out",
-            );
-        }
-
-        let is_undo = verb == "undo";
-        // `kctl node …` only adopts or repairs what exists, so it needs no traffic to compare with.
-        let is_watched = effect == Effect::Changes
-            && noun != "node"
-            && !is_undo
-            && !is_given("no_traffic_check");
-        let changes_plugins = noun == "plugin" && usual_effect == Effect::Changes;
+        line.ensure_no_cluster_option()?;
         Ok(Some(Self {
             conf,
             prefix,
             effect,
-            changes_plugins,
-            is_watched,
-            is_undo,
+            changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
+            is_watched: effect == Effect::Changes && line.compares_traffic(),
+            is_undo: line.verb == "undo",
         }))
     }
+}
+
+struct CommandLine<'a> {
+    noun: &'a str,
+    /// Empty for a command such as `kctl status`.
+    verb: &'a str,
+    args: &'a ArgMatches,
+}
+
+impl<'a> CommandLine<'a> {
+    fn of(matches: &'a ArgMatches) -> Self {
+        let (noun, noun_matches) = matches.subcommand().unwrap_or(("", matches));
+        let (verb, args) = noun_matches.subcommand().unwrap_or(("", noun_matches));
+        Self { noun, verb, args }
+    }
+
+    /// Whether the user has typed the option. A default or an environment variable does not count.
+    fn has_option(&self, id: &str) -> bool {
+        // clap rejects a question about an id that the command does not have, so look for it first.
+        self.args.ids().any(|other| other == id)
+            && self.args.value_source(id) == Some(ValueSource::CommandLine)
+    }
+
+    /// Only a few commands have `--conf` or `--prefix` as options of their own.
+    fn ensure_takes_paths_without_local(&self) -> Outcome {
+        match (self.noun, self.verb) {
+            ("doctor" | "conf", _) | ("node", "init") => Ok(()),
+            _ => Err(usage_error("--conf and --prefix need --local", "add --local, or leave them out")),
+        }
+    }
+
+    /// What the command does to Kong without `--dry-run`. Fails if it does not take `--local`.
+    fn find_usual_effect(&self) -> Outcome<Effect> {
+        Effect::of(self.noun, self.verb).ok_or_else(|| {
+            let command = [self.noun, self.verb].join(" ");
+            let message = format!("kctl {} does not take --local", command.trim());
+            usage_error(&message, "leave --local out")
+        })
+    }
+
+    fn ensure_no_cluster_option(&self) -> Outcome {
+        for (id, option) in CLUSTER_OPTIONS {
+            // In `kctl node hold NODE`, for example, NODE has the same id as `--node` elsewhere.
+            let is_operand = matches!((self.noun, id), ("node", "nodes") | ("group", "group"));
+            if self.has_option(id) && !is_operand {
+                let message = format!("{option} is for a cluster, and --local uses none");
+                return Err(usage_error(&message, "leave one of them out"));
+            }
+        }
+        Ok(())
+    }
+
+    fn compares_traffic(&self) -> bool {
+        match (self.noun, self.verb) {
+            // `kctl node …` only adopts or repairs what exists.
+            ("node", _) => false,
+            // An undo must not wait for a measurement.
+            (_, "undo") => false,
+            _ => !self.has_option("no_traffic_check"),
+        }
+    }
+}
+
+fn usage_error(message: &str, hint: &str) -> CliError {
+    CliError::usage(Code::TARGET_REQUIRED, message, hint)
 }

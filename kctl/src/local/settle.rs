@@ -16,7 +16,7 @@ use kctl_kong_adapter::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};
-use kctl_shared::proto::v1::{GetOperationRequest, NodeView, StatusView, WaitingOn};
+use kctl_shared::proto::v1::{GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn};
 use kctl_shared::runtime::Poller;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_shared::word::{Tone, mark};
@@ -62,11 +62,7 @@ pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(
             operation.plugins.join(" ")
         );
     }
-    if view
-        .groups
-        .iter()
-        .any(|group| group.configs_waiting.is_some())
-    {
+    if has_unfinished_config_change(&view) {
         eprintln!(
             "… finishing  a change of configurations, which an earlier command began: \
              kctl config history --local"
@@ -125,11 +121,14 @@ pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Faul
             && start.elapsed() < COMPARISON_TIMEOUT;
         let has_work_left = is_unfinished(&view) || will_repair;
 
-        // Work that is left but does not advance has met an obstacle, which may still pass.
         if is_working(&view) || is_comparing {
             last_activity = Instant::now();
-        } else if !has_work_left || last_activity.elapsed() > OBSTACLE_TIMEOUT {
-            return Ok(());
+        } else {
+            // Work that is left but does not advance has met an obstacle, which may still pass.
+            let may_resume = has_work_left && last_activity.elapsed() <= OBSTACLE_TIMEOUT;
+            if !may_resume {
+                return Ok(());
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -143,12 +142,9 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     }
     let poller = Poller::every(POLL_INTERVAL);
     let is_done = || !gateway.is_changing() && !gateway.has_migrations_to_finish();
-    if !poller
-        .for_at_most(MIGRATIONS_START_TIMEOUT)
-        .until(is_done)
-        .await
-    {
-        // The limit is only for their start. Work that has begun may take any time.
+    let is_done_in_time = poller.for_at_most(MIGRATIONS_START_TIMEOUT).until(is_done).await;
+    if !is_done_in_time {
+        // Give up on migrations that have not begun, but never interrupt one that runs.
         poller.until(|| !gateway.is_changing()).await;
     }
     warn(
@@ -180,10 +176,11 @@ pub fn is_unfinished(view: &StatusView) -> bool {
     view.operations
         .iter()
         .any(|operation| operation.phase != Phase::Paused)
-        || view
-            .groups
-            .iter()
-            .any(|group| group.configs_waiting.is_some())
+        || has_unfinished_config_change(view)
+}
+
+fn has_unfinished_config_change(view: &StatusView) -> bool {
+    view.groups.iter().any(|group| group.configs_waiting.is_some())
 }
 
 /// Whether something is in progress that ends by itself.
@@ -198,18 +195,18 @@ pub fn is_working(view: &StatusView) -> bool {
         .iter()
         .filter_map(|group| group.configs_waiting.as_ref())
         .any(ends_by_itself);
-    // A plugin with an error code does not count as work in progress.
-    let is_agent_busy = view
-        .nodes
-        .iter()
-        .flat_map(|node| &node.plugins)
-        .filter(|plugin| plugin.code.is_empty())
-        .any(|plugin| {
-            // The states that `kctl status` displays as busy are those in which the agent acts.
-            let (tone, _symbol) = mark(&plugin.state);
-            tone == Tone::Busy || plugin.state == StepWord::RollingBack
-        });
+    let is_agent_busy = view.nodes.iter().flat_map(|node| &node.plugins).any(is_being_changed);
     operation_advances || configs_advance || is_agent_busy
+}
+
+fn is_being_changed(plugin: &NodePluginView) -> bool {
+    let has_error = !plugin.code.is_empty();
+    if has_error {
+        return false;
+    }
+    // The states that `kctl status` displays as busy are those in which the agent acts.
+    let (tone, _symbol) = mark(&plugin.state);
+    tone == Tone::Busy || plugin.state == StepWord::RollingBack
 }
 
 /// Whether a wait is worth sitting through, because it needs nothing from the user.

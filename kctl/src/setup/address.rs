@@ -36,32 +36,38 @@ impl Host {
         let bracketed = text
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'));
-        let ip = bracketed.map_or_else(|| text.parse(), |inner| inner.parse().map(IpAddr::V6));
-
-        match ip.map(|ip| ip.to_canonical()) {
-            Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
-                Err(invalid_address(text, "is not the address of one machine"))
-            }
-            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Err(invalid_address(
-                text,
-                "is a link-local address, which a URL cannot name",
-            )),
-            Ok(ip) => Ok(Self::Ip(ip)),
-            Err(_) if is_host(text) => {
-                Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase()))
-            }
-            Err(_) if text.contains("://") => {
-                Err(invalid_address(text, "is a URL; give only its host"))
-            }
-            Err(_) if has_port(text) => Err(invalid_address(
-                text,
-                "has a port; give the port with --port",
-            )),
-            Err(_) => Err(invalid_address(
-                text,
-                "is neither an IP address nor a host name",
-            )),
+        let ip = match bracketed {
+            Some(inner) => inner.parse::<Ipv6Addr>().map(IpAddr::V6),
+            None => text.parse::<IpAddr>(),
+        };
+        match ip {
+            Ok(ip) => Self::check_ip(ip.to_canonical(), text),
+            Err(_) => Self::parse_name(text),
         }
+    }
+
+    fn check_ip(ip: IpAddr, text: &str) -> Result<Self, Fault> {
+        if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
+            return Err(invalid_address(text, "is not the address of one machine"));
+        }
+        if matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+            return Err(invalid_address(text, "is a link-local address, which a URL cannot name"));
+        }
+        Ok(Self::Ip(ip))
+    }
+
+    fn parse_name(text: &str) -> Result<Self, Fault> {
+        if is_host(text) {
+            return Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase()));
+        }
+        let why = if text.contains("://") {
+            "is a URL; give only its host"
+        } else if has_port(text) {
+            "has a port; give the port with --port"
+        } else {
+            "is neither an IP address nor a host name"
+        };
+        Err(invalid_address(text, why))
     }
 
     /// The address from which this machine reaches the first of `members` that answers.

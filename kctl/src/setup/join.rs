@@ -41,9 +41,10 @@ impl JoinToken {
             ..Context::default()
         })?;
         match who_am_i(&client).await {
-            // A join token may not make this call. A member says so only if the token is valid.
-            Err(fault) if fault.code != Code::TOKEN_WRONG_PURPOSE => Err(self.replace_hint(fault)),
-            _ => Ok(()),
+            Ok(_) => Ok(()),
+            // A join token may not make this call, but only a valid token gets this error.
+            Err(fault) if fault.code == Code::TOKEN_WRONG_PURPOSE => Ok(()),
+            Err(fault) => Err(self.replace_hint(fault)),
         }
     }
 

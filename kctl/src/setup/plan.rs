@@ -5,12 +5,14 @@
 //! node's *spec*, its desired state. A member's *store* is its Raft data.
 #![deny(clippy::disallowed_methods)]
 
+mod step;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::files::{self, GATE_DROP_IN, Service, USER};
+use super::files::{self, GATE_DROP_IN, Service};
 use crate::paths::{AGENT_CONFIG, MEMBER_CONFIG};
+pub use step::{Account, Readers, Step};
 
 /// What both roles need to know about the machine.
 #[derive(Clone, Debug, Default)]
@@ -32,8 +34,8 @@ pub enum Executable {
     Installed,
     /// `bin` has another build than the running kctl.
     Different,
-    /// The running kctl is at this path, where a daemon may not be able to read it: `~/.cargo/bin`,
-    /// for example.
+    /// `bin` has no kctl. The running one is copied there from this path, because a daemon may not
+    /// be able to read a place such as `~/.cargo/bin`.
     Missing(PathBuf),
 }
 
@@ -42,26 +44,6 @@ pub struct Unit {
     pub is_enabled: bool,
     /// Its `User=`; empty if it has none.
     pub user: String,
-}
-
-/// The user that a member runs as.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Account {
-    /// The members' system user.
-    SystemUser,
-    /// The owner of the data of an existing member. Its other files may be readable for that user
-    /// only.
-    Owner { uid: u32, gid: u32 },
-}
-
-impl fmt::Display for Account {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SystemUser => f.write_str(USER),
-            Self::Owner { uid: 0, .. } => f.write_str("root"),
-            Self::Owner { uid, .. } => uid.fmt(f),
-        }
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -104,111 +86,6 @@ pub enum AgentConfig {
     Current,
 }
 
-/// Who may read a file besides root.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readers {
-    Everyone,
-    Member(Account),
-    RootOnly,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Gets a certificate for the join token.
-    Join,
-    CreateUser,
-    /// Creates the data directory, and makes the system user its owner.
-    OwnDataDir(PathBuf),
-    CopyExecutable {
-        from: PathBuf,
-        to: PathBuf,
-    },
-    /// Creates a link to kctl under the name of a daemon.
-    Link(PathBuf),
-    Write {
-        path: PathBuf,
-        text: String,
-        readers: Readers,
-    },
-    /// Gives the agent the plugins in this directory of `--local`.
-    TakeOver(PathBuf),
-    /// Runs the boot gate once.
-    PrepareKong,
-    ReloadUnits,
-    Enable(Service),
-    Start(Service),
-    /// Starts the daemon without a supervisor; as root if there is no account.
-    Spawn {
-        service: Service,
-        program: PathBuf,
-        account: Option<Account>,
-    },
-    /// Waits until the member votes, or the node is live.
-    Await(Service),
-    LogIn,
-}
-
-impl Step {
-    /// The stable word for it in JSON.
-    pub fn action(&self) -> &'static str {
-        match self {
-            Self::Join => "join",
-            Self::Await(_) => "wait",
-            Self::CreateUser => "create-user",
-            Self::OwnDataDir(_) => "create-directory",
-            Self::CopyExecutable { .. } => "copy",
-            Self::Link(_) => "link",
-            Self::Write { .. } => "write",
-            Self::TakeOver(_) => "take-over",
-            Self::PrepareKong => "prepare",
-            Self::ReloadUnits => "reload-units",
-            Self::Enable(_) => "enable",
-            Self::Start(_) | Self::Spawn { .. } => "start",
-            Self::LogIn => "log-in",
-        }
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Join => write!(f, "join the cluster"),
-            Self::Await(Service::Member) => write!(f, "wait until the member votes"),
-            Self::Await(_) => write!(f, "wait until the node is live"),
-            Self::CreateUser => write!(f, "create the system user {USER}"),
-            Self::OwnDataDir(path) => {
-                write!(f, "give {} to the user {USER}", path.display())
-            }
-            Self::CopyExecutable { from, to } => {
-                write!(f, "copy {} to {}", from.display(), to.display())
-            }
-            Self::Link(path) => write!(f, "link {} to kctl", path.display()),
-            Self::Write { path, .. } => write!(f, "write {}", path.display()),
-            Self::TakeOver(path) => {
-                write!(
-                    f,
-                    "take over the plugins in {}; Kong still loads them from there",
-                    path.display()
-                )
-            }
-            Self::PrepareKong => write!(f, "prepare the group's plugins for Kong's start"),
-            Self::ReloadUnits => write!(f, "reload systemd's units"),
-            Self::Enable(service) => write!(f, "enable {}", service.unit()),
-            Self::Start(service) => write!(f, "start {}", service.unit()),
-            Self::Spawn { service, .. } => {
-                let log = service.log_file();
-                write!(
-                    f,
-                    "start {} in the background, with its log in {}",
-                    service.program(),
-                    log.display()
-                )
-            }
-            Self::LogIn => write!(f, "log in as administrator"),
-        }
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub steps: Vec<Step>,
@@ -233,22 +110,9 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
     }
 
     plan.add_install_steps(machine, &[Service::Member]);
-    if let Some(units) = &machine.units {
-        // Add a drop-in if the unit would run the member as the wrong user.
-        let needs_user = match units.get(&Service::Member) {
-            // The unit of the release archive names no user, because an archive cannot create one.
-            // A unit that names a user keeps it.
-            Some(unit) => unit.user.is_empty() && account == Account::SystemUser,
-            // The unit that this plan writes names the system user.
-            None => account != Account::SystemUser,
-        };
-        if needs_user {
-            plan.add_missing_drop_in(
-                machine,
-                Service::Member.unit(),
-                &format!("[Service]\nUser={account}\n"),
-            );
-        }
+    if has_unit_with_wrong_user(machine, account) {
+        let text = format!("[Service]\nUser={account}\n");
+        plan.add_missing_drop_in(machine, Service::Member.unit(), &text);
     }
     plan.add_start_steps(machine, Service::Member, facts.is_running, Some(account));
 
@@ -260,6 +124,21 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
             .push("this member has a loopback address, so other machines cannot reach it".into());
     }
     plan
+}
+
+/// Whether the member's unit needs a drop-in to run as `account`.
+fn has_unit_with_wrong_user(machine: &Machine, account: Account) -> bool {
+    let Some(units) = &machine.units else {
+        return false;
+    };
+    match units.get(&Service::Member) {
+        // This plan writes the unit, which then names the system user.
+        None => account != Account::SystemUser,
+        // The unit of the release archive names no user, because an archive cannot create one.
+        Some(unit) if unit.user.is_empty() => account == Account::SystemUser,
+        // A unit that names a user keeps it.
+        Some(_) => false,
+    }
 }
 
 pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
@@ -287,18 +166,8 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     } else {
         None
     };
-    if let Some(kong) = kong_unit
-        && !facts.has_gate
-    {
-        plan.add_missing_drop_in(machine, kong, GATE_DROP_IN);
-    }
-    // The agent's unit is tied to `kong.service`. A unit with another name needs a drop-in.
-    if let Some(kong) = kong_unit.filter(|kong| *kong != "kong.service") {
-        plan.add_missing_drop_in(
-            machine,
-            Service::Agent.unit(),
-            &format!("[Unit]\nAfter={kong}\nPartOf={kong}\n"),
-        );
+    if let Some(kong) = kong_unit {
+        plan.tie_to_kong_unit(machine, facts, kong);
     }
     let as_root = None;
     plan.add_start_steps(machine, Service::Agent, facts.is_running, as_root);
@@ -327,6 +196,18 @@ impl Plan {
         let path = files::drop_in_path(unit);
         if !machine.drop_ins.contains(&path) {
             self.add_file(path, text, Readers::Everyone);
+        }
+    }
+
+    /// Makes the unit `kong` wait for the boot gate, and the agent's unit follow `kong`.
+    fn tie_to_kong_unit(&mut self, machine: &Machine, facts: &NodeFacts, kong: &str) {
+        if !facts.has_gate {
+            self.add_missing_drop_in(machine, kong, GATE_DROP_IN);
+        }
+        // The agent's unit already names `kong.service`.
+        if kong != "kong.service" {
+            let text = format!("[Unit]\nAfter={kong}\nPartOf={kong}\n");
+            self.add_missing_drop_in(machine, Service::Agent.unit(), &text);
         }
     }
 
@@ -375,20 +256,7 @@ impl Plan {
         account: Option<Account>,
     ) {
         if let Some(units) = &machine.units {
-            let writes_files = self
-                .steps
-                .iter()
-                .any(|step| matches!(step, Step::Write { .. }));
-            // An earlier run may have failed between writing a unit and reloading.
-            if writes_files || !is_running {
-                self.steps.push(Step::ReloadUnits);
-            }
-            if !units.get(&service).is_some_and(|unit| unit.is_enabled) {
-                self.steps.push(Step::Enable(service));
-            }
-            if !is_running {
-                self.steps.push(Step::Start(service));
-            }
+            self.add_systemd_steps(units, service, is_running);
         } else {
             if !is_running {
                 self.steps.push(Step::Spawn {
@@ -406,6 +274,24 @@ impl Plan {
             ));
         }
         self.steps.push(Step::Await(service));
+    }
+
+    fn add_systemd_steps(&mut self, units: &BTreeMap<Service, Unit>, service: Service, is_running: bool) {
+        let writes_files = self
+            .steps
+            .iter()
+            .any(|step| matches!(step, Step::Write { .. }));
+        // Also reload for a daemon that does not run yet: an earlier `init` may have written its
+        // unit, and then failed before the reload.
+        if writes_files || !is_running {
+            self.steps.push(Step::ReloadUnits);
+        }
+        if !units.get(&service).is_some_and(|unit| unit.is_enabled) {
+            self.steps.push(Step::Enable(service));
+        }
+        if !is_running {
+            self.steps.push(Step::Start(service));
+        }
     }
 }
 

@@ -76,13 +76,18 @@ impl Daemon {
         timeout: Duration,
     ) -> Outcome {
         let exit = Poller::every(POLL_INTERVAL).until(|| self.has_exited());
-        // The futures that lose only read, so they can be dropped at any point.
+        // These futures change nothing, so `select!` may cancel them at any point.
         let has_exited = tokio::select! {
             ready = ready => return Ok(ready?),
             has_exited = exit => has_exited,
             () = tokio::time::sleep(timeout) => false,
         };
 
+        self.explain_failure(has_exited).await
+    }
+
+    /// Always fails, with the last lines of the daemon's log or the error in them.
+    async fn explain_failure(&self, has_exited: bool) -> Outcome {
         let program = self.service.program();
         let log = self.log_command();
         // The journal may not have the last lines yet.
@@ -153,7 +158,8 @@ fn parse_final_error(program: &str, lines: &[String]) -> Option<Fault> {
     let index = lines
         .iter()
         .rposition(|line| line.starts_with(&format!("{program}: ")))?;
-    let (code, message) = lines[index].split_once(": ")?.1.split_once(": ")?;
+    let (_program, error) = lines[index].split_once(": ")?;
+    let (code, message) = error.split_once(": ")?;
     let code = codes::find(code)?.code.clone();
 
     let hint = lines

@@ -112,15 +112,16 @@ where
     F: Future<Output = Result<Vec<CompletionCandidate>, Status>>,
 {
     let try_fetch = move || {
-        let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-        let client = Client::new(choose_context(&parse_connection_flags(words)?).ok()?).ok()?;
-
+        let client = create_client()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .ok()?;
-        let names = async { fetch(client.connect_any().await.ok()?).await.ok() };
-        let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, names).await });
+        let request = async {
+            let connection = client.connect_any().await.ok()?;
+            fetch(connection).await.ok()
+        };
+        let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, request).await });
         // A plain drop would wait for a DNS lookup that hangs.
         runtime.shutdown_background();
         names.ok()?
@@ -128,22 +129,18 @@ where
     ArgValueCandidates::new(move || try_fetch().unwrap_or_default())
 }
 
+fn create_client() -> Option<Client> {
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let flags = parse_connection_flags(words)?;
+    let context = choose_context(&flags).ok()?;
+    Client::new(context).ok()
+}
+
 /// Picks the flags that choose a cluster from a line that does not parse yet, and adds their
 /// environment variables.
 fn parse_connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
-    // Bash splits `--server=https://host:7101` at each `=` and `:`, so join those pieces again.
-    let mut words: Vec<String> = Vec::new();
-    for word in line {
-        match words.last_mut() {
-            Some(last) if word == "=" || word == ":" || last.ends_with(['=', ':']) => {
-                last.push_str(&word)
-            }
-            _ => words.push(word),
-        }
-    }
-
     let mut flags = Vec::new();
-    let mut words = words.into_iter();
+    let mut words = rejoin_split_words(line).into_iter();
     while let Some(word) = words.next() {
         if word == "--context" || word == "--server" {
             flags.extend([word, words.next()?]);
@@ -157,6 +154,20 @@ fn parse_connection_flags(line: impl Iterator<Item = String>) -> Option<Global> 
 
     let parser = Global::augment_args(clap::Command::new("kctl").no_binary_name(true));
     Global::from_arg_matches(&parser.try_get_matches_from(flags).ok()?).ok()
+}
+
+/// Bash splits `--server=https://host:7101` at each `=` and `:`. This joins those pieces again.
+fn rejoin_split_words(line: impl Iterator<Item = String>) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in line {
+        match words.last_mut() {
+            Some(last) if word == "=" || word == ":" || last.ends_with(['=', ':']) => {
+                last.push_str(&word)
+            }
+            _ => words.push(word),
+        }
+    }
+    words
 }
 
 #[cfg(test)]

@@ -49,13 +49,16 @@ impl Context {
 
     /// Whether this context is for the cluster at `url` that issued `token`. The URL alone does not
     /// tell, because a forwarded port may lead to another cluster each time. So the tokens must
-    /// also name the same certificate authority.
+    /// also name the same certificate authority, by its fingerprint (the *pin*).
     pub fn is_cluster_of(&self, url: &str, token: &Token) -> bool {
         let has_url = self.endpoints.iter().any(|endpoint| endpoint == url);
-        has_url
-            && self
-                .parse_token()
-                .is_none_or(|stored| stored.pin() == token.pin())
+        if !has_url {
+            return false;
+        }
+        match self.parse_token() {
+            Some(stored) => stored.pin() == token.pin(),
+            None => true,
+        }
     }
 
     /// The TLS settings for connections to the members. A token has the fingerprint of its

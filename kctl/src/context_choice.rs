@@ -118,7 +118,12 @@ pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Resul
     let current = choose_name(global)?;
     let contexts = load_file()?.contexts;
     let is_same_cluster = |context: &Context| context.is_cluster_of(url, token);
-    if global.context.is_some() || contexts.get(&current).is_none_or(is_same_cluster) {
+    let is_named_by_user = global.context.is_some();
+    if is_named_by_user {
+        return Ok(current);
+    }
+    let is_taken_by_other_cluster = contexts.get(&current).is_some_and(|context| !is_same_cluster(context));
+    if !is_taken_by_other_cluster {
         return Ok(current);
     }
     if let Some((name, _)) = contexts

@@ -1,17 +1,20 @@
 //! Follows operations and shows their progress on standard error: as [`bars`] on a terminal, else
 //! as plain [`lines`] or JSON. [`verdict`] explains an operation that did not succeed.
+//!
+//! Before an upgrade, a node sends the same requests through the former and the new release. The
+//! results of that *rehearsal*, its *findings*, are printed along with the progress.
 
 mod bars;
 mod batch;
 mod dropped;
 mod lines;
+mod traffic;
 pub mod verdict;
 mod waits;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
-use std::iter::once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -19,20 +22,19 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use indicatif::MultiProgress;
 use kctl_shared::codes::Code;
-use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::operation::{NodeResult, Phase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
-use kctl_shared::route_table::{self, RouteTable};
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, is_many, note, prefix_lines, render_table, warn};
+use crate::output::{adapt_suggestions, is_many, note, warn};
 use bars::Bars;
 use batch::BatchLines;
 use lines::Lines;
+pub use traffic::render_traffic_table;
 pub use waits::{WaitThrottle, is_ordinary};
 
 /// How often to check whether a wait has become long enough to print, while no update arrives.
@@ -123,6 +125,7 @@ pub async fn follow_batch(
     watch_all(client, operations, style, timeout, is_done, display).await
 }
 
+/// Watches the operations, each on its own `display()`, until they end, time out, or Ctrl-C comes.
 async fn watch_all<'a>(
     client: &Client,
     operations: &[(String, String)],
@@ -145,19 +148,10 @@ async fn watch_all<'a>(
     };
     let watches = operations
         .iter()
-        .map(|(plugin, id)| watch(client, id, pad_label(plugin), display(), until));
+        .map(|(label, id)| watch(client, id, pad_label(label), display(), until));
 
     let deadline = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
 
-    let watch_commands = || {
-        if is_many(operations.len()) {
-            return "kctl operation list".to_owned();
-        }
-        let commands = operations
-            .iter()
-            .map(|(_, id)| format!("kctl operation status {id} -w"));
-        commands.collect::<Vec<_>>().join("\n  ")
-    };
     let what_continues = if operations.len() == 1 {
         "the operation continues"
     } else {
@@ -175,16 +169,25 @@ async fn watch_all<'a>(
             Ok(views)
         }
         () = deadline => {
-            note!("still in progress; watch it again: {}", watch_commands());
+            note!("still in progress; watch it again: {}", suggest_watch_commands(operations));
             Err(CliError::Unfinished)
         }
         // With --local, the operation runs inside this process and cannot continue without it. The
         // embedded daemons handle Ctrl-C in that case.
         _ = tokio::signal::ctrl_c(), if !client.is_local => {
-            eprintln!("\nno longer watching; {what_continues}: {}", watch_commands());
+            let commands = suggest_watch_commands(operations);
+            eprintln!("\nno longer watching; {what_continues}: {commands}");
             Err(CliError::Interrupted)
         }
     }
+}
+
+fn suggest_watch_commands(operations: &[(String, String)]) -> String {
+    if is_many(operations.len()) {
+        return "kctl operation list".to_owned();
+    }
+    let commands = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
+    commands.collect::<Vec<_>>().join("\n  ")
 }
 
 /// Shows the updates of one operation until `until` returns true.
@@ -197,51 +200,43 @@ async fn watch(
 ) -> Outcome<OperationView> {
     let mut shown_findings = Vec::new();
     loop {
-        let mut stream = client
-            .unary(
-                OperationApi::watch,
-                GetOperationRequest { id: id.to_owned() },
-            )
-            .await?;
+        let request = GetOperationRequest { id: id.to_owned() };
+        let mut stream = client.unary(OperationApi::watch, request).await?;
         let mut last_view = None;
         loop {
-            match tokio::time::timeout(TICK, stream.message()).await {
-                Ok(Ok(Some(mut view))) => {
-                    // `note!` adapts suggested commands by itself, but bars and JSON do not use it.
-                    for wait in &mut view.waiting_on {
-                        wait.message = adapt_suggestions(&wait.message);
-                    }
-                    display.update(&view, &label);
-                    // A dry run prints the findings as its result.
-                    let findings = rehearsal_text::list_findings(&view);
-                    if findings != shown_findings && !view.is_rehearsal_only() {
-                        display.print_findings(&findings, &label);
-                        shown_findings = findings;
-                    }
-                    if until(&view) {
-                        display.finish();
-                        return Ok(view);
-                    }
-                    // With --local, no second command can resume it while this one holds the lock.
-                    if client.is_local && view.phase == Phase::Paused {
-                        display.finish();
-                        note!("paused; to see why: kctl operation status {id}");
-                        return Err(CliError::Unfinished);
-                    }
-                    last_view = Some(view);
+            let Ok(message) = tokio::time::timeout(TICK, stream.message()).await else {
+                if let Some(view) = &last_view {
+                    display.show_long_waits(view, &label);
                 }
+                continue;
+            };
+            let Ok(Some(mut view)) = message else {
                 // The stream has ended or broken, so open a new one at the current leader.
-                Ok(Ok(None) | Err(_)) => break,
-                Err(_no_update) => {
-                    // Plain lines mention a wait once it has lasted long enough.
-                    if matches!(display, ProgressMode::Lines(_) | ProgressMode::Batch(_))
-                        && let Some(view) = &last_view
-                    {
-                        display.update(view, &label);
-                    }
-                }
+                break;
+            };
+
+            adapt_wait_messages(&mut view);
+            display.update(&view, &label);
+            display.print_new_findings(&view, &label, &mut shown_findings);
+            if until(&view) {
+                display.finish();
+                return Ok(view);
             }
+            // With --local, only one command runs at a time, so none could resume the operation.
+            if client.is_local && view.phase == Phase::Paused {
+                display.finish();
+                note!("paused; to see why: kctl operation status {id}");
+                return Err(CliError::Unfinished);
+            }
+            last_view = Some(view);
         }
+    }
+}
+
+/// Adapts the suggested commands for `--local`. `note!` does that too, but bars and JSON bypass it.
+fn adapt_wait_messages(view: &mut OperationView) {
+    for wait in &mut view.waiting_on {
+        wait.message = adapt_suggestions(&wait.message);
     }
 }
 
@@ -279,6 +274,25 @@ impl ProgressMode<'_> {
             }
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
             Self::Nothing => {}
+        }
+    }
+
+    /// Plain lines mention a wait once it has lasted long enough, even without a new update.
+    fn show_long_waits(&mut self, last_view: &OperationView, label: &str) {
+        if matches!(self, Self::Lines(_) | Self::Batch(_)) {
+            self.update(last_view, label);
+        }
+    }
+
+    fn print_new_findings(&self, view: &OperationView, label: &str, shown_findings: &mut Vec<String>) {
+        // `--dry-run --rehearse` prints the findings later, as its result.
+        if view.is_rehearsal_only() {
+            return;
+        }
+        let findings = rehearsal_text::list_findings(view);
+        if findings != *shown_findings {
+            self.print_findings(&findings, label);
+            *shown_findings = findings;
         }
     }
 
@@ -335,36 +349,4 @@ fn describe_wait(wait: &WaitingOn, other_nodes: usize) -> String {
         more => format!(" (and {})", plural::count(more, "more node")),
     };
     format!("waiting on {subject}{reason} {message}{others}{advice}")
-}
-
-/// What clients get from the former release and from the new one: a table of the nodes, and one of
-/// the plugin's routes. Empty until a node runs the new release.
-pub fn render_traffic_table(view: &OperationView) -> String {
-    let releases = evidence::traffic_rows(view)
-        .into_iter()
-        .map(|row| (row.title, row.figures.into()));
-    let routes = RouteTable::new(view);
-    let route_rows = routes.rows.into_iter().map(|row| (row.title, row.figures));
-    render_figures("Release", &COLUMNS, releases)
-        + &render_figures(route_table::TITLE, routes.columns, route_rows)
-        + &prefix_lines("", &routes.notes)
-}
-
-/// Renders rows that each have a title and figures. Empty without rows.
-fn render_figures(
-    title: &str,
-    columns: &[&str],
-    rows: impl Iterator<Item = (String, Vec<String>)>,
-) -> String {
-    // Status classes keep their usual spelling: 5xx.
-    let header = once(&title)
-        .chain(columns)
-        .map(|title| title.to_uppercase().replace("XX", "xx"));
-    let mut table: Vec<Vec<String>> = vec![header.collect()];
-    table.extend(rows.map(|(title, figures)| once(title).chain(figures).collect()));
-    if table.len() > 1 {
-        render_table(&table)
-    } else {
-        String::new()
-    }
 }

@@ -60,15 +60,7 @@ pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeVi
 pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownKong>, Fault> {
     let mut nodes = group_nodes(ctx, group).await?;
     nodes.retain(|node| !node.kong_version.is_empty());
-    // Keep one node for each version, a live one if possible.
-    nodes.sort_by_key(|node| {
-        let is_live = NodeState::parse(&node.state) == NodeState::Live;
-        (
-            kong_numbers(&node.kong_version).to_owned(),
-            std::cmp::Reverse(is_live),
-        )
-    });
-    nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
+    keep_one_node_per_version(&mut nodes);
 
     let mut kongs = Vec::new();
     for NodeView {
@@ -93,6 +85,19 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
         kongs.extend(KnownKong::new(&kong_version, shipped.into()));
     }
     Ok(kongs)
+}
+
+/// Keeps one node for each version of Kong, a live one if possible.
+fn keep_one_node_per_version(nodes: &mut Vec<NodeView>) {
+    nodes.sort_by_key(|node| {
+        let rank = match NodeState::parse(&node.state) {
+            NodeState::Live => 0,
+            _ => 1,
+        };
+        (kong_numbers(&node.kong_version).to_owned(), rank)
+    });
+    // This keeps the first node of each version.
+    nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
 }
 
 pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {

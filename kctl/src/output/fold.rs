@@ -4,6 +4,11 @@
 //! A sentence continues after `↪`, so quoted text never looks like a line of kctl's own. A command
 //! stays on one line if it fits, and otherwise continues after a backslash, as in a shell. So does
 //! a variable such as `KONG_PLUGINS=a,b` or a line for kong.conf, which people copy too.
+//!
+//! ```text
+//! a long sentence;       kctl node hold kong-1 \       KONG_PLUGINS=bundled,\
+//!     ↪ and its end            kong-2                  gate
+//! ```
 
 use std::ops::Range;
 
@@ -11,7 +16,7 @@ use kctl_shared::suggestion::find_commands;
 
 /// The most characters in a line.
 pub const MAX_WIDTH: usize = 200;
-/// A break comes before a space, so the next line has one after its indent, unless a word was cut.
+/// This needs no space after the arrow, because the space at a break moves to the next line.
 const SENTENCE_INDENT: &str = "    ↪";
 const COMMAND_INDENT: &str = "     ";
 const BACKSLASH: &str = " \\";
@@ -44,11 +49,11 @@ fn fold_line(line: &str, width: usize) -> String {
     let mut folded = String::new();
     let mut start = 0;
     let mut room = width;
-    while let Some((length, _)) = line[start..].char_indices().nth(room) {
-        let (end, suffix, indent) = match find_break(line, start..start + length, &commands) {
+    while let Some(overflow) = find_overflow(line, start, room) {
+        let (end, suffix, indent) = match find_break(line, start..overflow, &commands) {
             Some(Break::Sentence(at)) => (at, "", SENTENCE_INDENT),
             Some(Break::Command(at)) => (at, BACKSLASH, COMMAND_INDENT),
-            // A space would end the value.
+            // No space and no indent, because a shell would end the value there.
             Some(Break::Variable(at)) => (at, "\\", ""),
             // The rest is one argument of a command, which has to stay whole.
             None => break,
@@ -60,10 +65,17 @@ fn fold_line(line: &str, width: usize) -> String {
     folded + &line[start..]
 }
 
+/// The offset of the first character that does not fit, if `room` characters fit from `start` on.
+fn find_overflow(line: &str, start: usize, room: usize) -> Option<usize> {
+    let (offset, _) = line[start..].char_indices().nth(room)?;
+    Some(start + offset)
+}
+
 /// Chooses the end of a line that has room for the bytes `fitting`. Only an argument of a command
 /// may exceed that, because it would not work in two pieces.
 fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> Option<Break> {
     let command_at = |at: usize| commands.iter().find(|command| command.contains(&at));
+    // Take the best kind of pause, and the last one of that kind.
     let best_in_sentence = list_word_ends(line, fitting.start)
         .take_while(|&at| at <= fitting.end)
         .filter(|&at| command_at(at).is_none() && !is_inside_setting(line, at))
@@ -102,6 +114,7 @@ enum Pause {
 fn rate_pause(line: &str, fitting: &Range<usize>, at: usize) -> Pause {
     let leaves_short_line = at - fitting.start <= fitting.len() / 3;
     if leaves_short_line {
+        // The lowest rank lets any later space win.
         return Pause::Word;
     }
     let ends_column = line[at..].starts_with("  ");
@@ -116,9 +129,7 @@ fn rate_pause(line: &str, fitting: &Range<usize>, at: usize) -> Pause {
 
 /// Breaks after the last argument that fits, or else after the first one.
 fn break_command(line: &str, fitting: Range<usize>, command: &Range<usize>) -> Option<Break> {
-    let mut outside_quotes = list_word_ends(line, fitting.start).filter(|&at| {
-        at >= command.end || !line.get(command.start..at).is_some_and(has_open_quote)
-    });
+    let mut outside_quotes = list_word_ends(line, fitting.start).filter(|&at| !is_inside_quotes(line, command, at));
     let last_fitting = outside_quotes
         .clone()
         .take_while(|at| at + BACKSLASH.len() <= fitting.end)
@@ -142,6 +153,10 @@ fn cut_word(line: &str, fitting: Range<usize>) -> Break {
         Some(at) if is_variable_or_setting => Break::Variable(fitting.start + at + 1),
         _ => Break::Sentence(fitting.end),
     }
+}
+
+fn is_inside_quotes(line: &str, command: &Range<usize>, at: usize) -> bool {
+    command.contains(&at) && has_open_quote(&line[command.start..at])
 }
 
 fn has_open_quote(command: &str) -> bool {

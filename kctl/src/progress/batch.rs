@@ -11,7 +11,7 @@ use kctl_core::state::operation::TRAFFIC_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{StepKind, StepPhase};
 use kctl_shared::operation_log::step_title;
-use kctl_shared::proto::v1::{OperationView, StepView};
+use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
 
 use super::lines::{describe_result, take_traffic_table};
@@ -26,16 +26,16 @@ const OTHER_PLUGINS: &str = "other plugins";
 
 pub(super) struct BatchLines {
     operation_count: usize,
-    by_plugin: BTreeMap<String, Followed>,
+    by_plugin: BTreeMap<String, OperationProgress>,
     /// For each obstacle, the first plugins that have met it.
     named_by_obstacle: BTreeMap<String, BTreeSet<String>>,
     /// How many steps were printed. A wait is printed anew after each.
     stage: usize,
-    waits: WaitThrottle,
+    throttle: WaitThrottle,
 }
 
 #[derive(Default)]
-struct Followed {
+struct OperationProgress {
     view: OperationView,
     printed_steps: BTreeSet<usize>,
     printed_findings: BTreeSet<String>,
@@ -48,7 +48,7 @@ impl BatchLines {
             by_plugin: BTreeMap::new(),
             named_by_obstacle: BTreeMap::new(),
             stage: 0,
-            waits: WaitThrottle::without_bars(timeout),
+            throttle: WaitThrottle::without_bars(timeout),
         }
     }
 
@@ -61,9 +61,10 @@ impl BatchLines {
         lines.extend(take_traffic_table(
             view,
             &self.stage.to_string(),
-            &mut self.waits,
+            &mut self.throttle,
         ));
-        // Findings wait for the next line, so that equal ones can share theirs.
+        // Hold findings back until there is something else to print. Other plugins may report the
+        // same finding meanwhile, and then share its line.
         if lines.is_empty() && !is_done(view) {
             return lines;
         }
@@ -72,9 +73,9 @@ impl BatchLines {
 
     fn take_findings(&mut self) -> Vec<String> {
         let mut findings = Vec::new();
-        for (plugin, followed) in &mut self.by_plugin {
-            for finding in rehearsal_text::list_findings(&followed.view) {
-                if followed.printed_findings.insert(finding.clone()) {
+        for (plugin, operation) in &mut self.by_plugin {
+            for finding in rehearsal_text::list_findings(&operation.view) {
+                if operation.printed_findings.insert(finding.clone()) {
                     findings.push((finding, plugin.clone()));
                 }
             }
@@ -90,21 +91,14 @@ impl BatchLines {
         if self.by_plugin.len() < self.operation_count {
             return Vec::new();
         }
-        let open_titles: BTreeSet<_> = self
-            .by_plugin
-            .values()
-            .filter(|followed| !is_done(&followed.view))
-            .flat_map(|followed| &followed.view.steps)
-            .filter(|step| step.finished_at.is_none())
-            .map(step_title)
-            .collect();
+        let open_titles = self.list_open_step_titles();
 
         let mut ended = Vec::new();
-        for (plugin, followed) in &mut self.by_plugin {
-            for (index, step) in followed.view.steps.iter().enumerate() {
+        for (plugin, operation) in &mut self.by_plugin {
+            for (index, step) in operation.view.steps.iter().enumerate() {
                 let title = step_title(step);
                 let has_ended_for_all = step.finished_at.is_some() && !open_titles.contains(&title);
-                if has_ended_for_all && followed.printed_steps.insert(index) {
+                if has_ended_for_all && operation.printed_steps.insert(index) {
                     ended.push((title, (describe_shared_result(step), plugin.clone())));
                 }
             }
@@ -116,54 +110,70 @@ impl BatchLines {
                 lines.push(format!("{title:14} {result}"));
             }
             self.stage += 1;
-            self.waits.note_progress();
+            self.throttle.note_progress();
+        }
+        lines
+    }
+
+    /// The titles of the steps that some running operation has not ended yet.
+    fn list_open_step_titles(&self) -> BTreeSet<String> {
+        self
+            .by_plugin
+            .values()
+            .filter(|operation| !is_done(&operation.view))
+            .flat_map(|operation| &operation.view.steps)
+            .filter(|step| step.finished_at.is_none())
+            .map(step_title)
+            .collect()
+    }
+
+    /// At most one line for each reason why the plugin's operation waits.
+    fn take_waits(&mut self, plugin: &str, view: &OperationView) -> Vec<String> {
+        let stage = self.stage.to_string();
+        let waits_by_reason = group_by_key(view.waiting_on.iter().map(|wait| (&wait.reason, wait)));
+        let mut lines = Vec::new();
+        for (reason, mut waits) in waits_by_reason {
+            let code = Code::parse(reason);
+            if code == Code::BATCH_BEHIND {
+                // This only waits for another operation, which prints the real reason.
+                continue;
+            }
+            if is_ordinary(&code) {
+                if self.throttle.should_print(&stage, &code, ANY_NODE) {
+                    lines.extend(describe_waits(plugin, &waits));
+                }
+            } else if self.claim_own_line(plugin, reason) {
+                waits.retain(|wait| self.throttle.should_print_update(&stage, wait));
+                lines.extend(describe_waits(plugin, &waits));
+            } else if self.throttle.should_print(&stage, &code, OTHER_PLUGINS) {
+                lines.push(format!("more plugins wait on {reason}: kctl status -o wide"));
+            }
         }
         lines
     }
 
     /// The first few plugins that meet an obstacle get a line each, because its cure may differ.
-    fn take_waits(&mut self, plugin: &str, view: &OperationView) -> Vec<String> {
-        let stage = self.stage.to_string();
-        let mut lines = Vec::new();
-        for (reason, waits) in group_by_key(view.waiting_on.iter().map(|wait| (&wait.reason, wait)))
-        {
-            let code = Code::parse(reason);
-            let line = format!("{plugin}  {}", describe_wait(waits[0], waits.len() - 1));
-            if is_ordinary(&code) {
-                // `BATCH_BEHIND` only waits for another operation, which prints the real reason.
-                if code != Code::BATCH_BEHIND && self.waits.should_print(&stage, &code, ANY_NODE) {
-                    lines.push(line);
-                }
-                continue;
-            }
-
-            let named = self.named_by_obstacle.entry(reason.clone()).or_default();
-            let has_room_for_name = !is_many(named.len() + 1);
-            if has_room_for_name {
-                named.insert(plugin.to_owned());
-            }
-            if named.contains(plugin) {
-                let unprinted = Vec::from_iter(
-                    waits
-                        .into_iter()
-                        .filter(|wait| self.waits.should_print_update(&stage, wait)),
-                );
-                if let Some((first, others)) = unprinted.split_first() {
-                    lines.push(format!("{plugin}  {}", describe_wait(first, others.len())));
-                }
-            } else if self.waits.should_print(&stage, &code, OTHER_PLUGINS) {
-                lines.push(format!(
-                    "more plugins wait on {reason}: kctl status -o wide"
-                ));
-            }
+    /// Returns whether this plugin is one of them.
+    fn claim_own_line(&mut self, plugin: &str, obstacle: &str) -> bool {
+        let plugins = self.named_by_obstacle.entry(obstacle.to_owned()).or_default();
+        let has_room = !is_many(plugins.len() + 1);
+        if has_room {
+            plugins.insert(plugin.to_owned());
         }
-        lines
+        plugins.contains(plugin)
     }
+}
+
+/// One line for the nodes that wait for the same reason; `None` if there are none.
+fn describe_waits(plugin: &str, waits: &[&WaitingOn]) -> Option<String> {
+    let (first, others) = waits.split_first()?;
+    Some(format!("{plugin}  {}", describe_wait(first, others.len())))
 }
 
 fn describe_shared_result(step: &StepView) -> String {
     let mut result = describe_result(step);
-    // Plugins with equal counts share a line, whose count is not their sum.
+    // The result of `Detach` counts the deleted configurations. On a line that several plugins
+    // share, that number would look like their sum.
     if step.name == StepKind::Detach && step.phase == StepPhase::Done {
         result.insert_str(0, "per plugin, ");
     }

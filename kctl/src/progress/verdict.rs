@@ -20,28 +20,27 @@ use crate::fail::{CliError, Outcome};
 use crate::output::{group_by_key, note, plain_note};
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
+///
+/// The operations of a batch roll back together. Those that add no new error share one line.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
-    // The causes come before the operations that only followed them.
-    let mut views = Vec::from_iter(views);
-    views.sort_by_key(|view| has_followed_batch(view));
+    let possible_causes = views.iter().filter(|view| !has_followed_batch(view));
+    let consequences = views.iter().filter(|view| has_followed_batch(view));
 
-    let mut explained = Vec::new();
-    let mut followers = Vec::new();
-    for view in views {
-        if is_explained_by(view, &explained) {
-            followers.extend(
-                view.error
-                    .iter()
-                    .map(|error| (&error.code, view.plugins.join(" "))),
-            );
+    let mut printed_failures = Vec::new();
+    let mut also_rolled_back = Vec::new();
+    for view in possible_causes.chain(consequences) {
+        if let Some(error) = &view.error
+            && is_explained_by(view, &printed_failures)
+        {
+            also_rolled_back.push((&error.code, view.plugins.join(" ")));
         } else if ensure_succeeded(client, view).is_err() {
-            explained.push(view);
+            printed_failures.push(view);
         }
     }
-    for (code, plugins) in group_by_key(followers) {
+    for (code, plugins) in group_by_key(also_rolled_back) {
         note!("↺ Also rolled back: {}   {code}", join_names(&plugins));
     }
-    if explained.is_empty() {
+    if printed_failures.is_empty() {
         Ok(())
     } else {
         Err(CliError::OperationFailed)
@@ -57,18 +56,20 @@ fn has_followed_batch(view: &OperationView) -> bool {
 
 /// Whether the operation has rolled back completely, and has no error that the `others` lack.
 fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
-    let errors = list_errors(view);
-    let known: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
-    let is_rolled_back = view.error.is_some() && evidence::describe_rollback(view).is_some();
-    let has_only_known_errors = errors
+    let is_rolled_back = evidence::describe_rollback(view).is_some();
+    if others.is_empty() || !is_rolled_back {
+        return false;
+    }
+    let other_errors: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
+    list_errors(view)
         .iter()
-        .all(|error| known.iter().any(|other| error.is_same_as(other)));
-    !others.is_empty() && is_rolled_back && has_only_known_errors
+        .all(|error| other_errors.iter().any(|other| error.is_same_as(other)))
 }
 
 struct ErrorText<'a> {
     message: &'a str,
-    /// The plugins of a batch share their traffic, so each reports the same harm under its own name.
+    /// The message without the plugin's name and version. If a batch harms clients, each of its
+    /// plugins reports that, in messages that differ only in those.
     without_release: String,
 }
 
@@ -151,23 +152,41 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
     last_steps
 }
 
-/// Prints each error once, although several nodes and the operation itself may have it.
-fn print_failures(view: &OperationView) {
+/// An error that one or more nodes had in a step.
+#[derive(PartialEq)]
+struct StepFailure<'a> {
+    title: String,
+    code: &'a str,
+    message: &'a str,
+}
+
+/// Each distinct failure, with the nodes that had it.
+fn group_nodes_by_failure(view: &OperationView) -> Vec<(StepFailure<'_>, Vec<&String>)> {
     let mut failures = Vec::new();
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
-            // A failed rehearsal is no fault of the node that ran it. The operation's error below
+            // A failed rehearsal is no fault of the node that ran it. The operation's own error
             // reports it.
             if node.code != Code::REHEARSAL_FAILED {
-                failures.push(((step_title(step), &node.code, &node.message), &node.node));
+                let failure = StepFailure {
+                    title: step_title(step),
+                    code: &node.code,
+                    message: &node.message,
+                };
+                failures.push((failure, &node.node));
             }
         }
     }
-    let failures = group_by_key(failures);
-    for ((title, code, message), nodes) in &failures {
-        note!("✖ {title}: {} failed", join_names(nodes));
-        note!("    {message}");
-        note!("    {code}");
+    group_by_key(failures)
+}
+
+/// Prints each error once, although several nodes and the operation itself may have it.
+fn print_failures(view: &OperationView) {
+    let failures = group_nodes_by_failure(view);
+    for (failure, nodes) in &failures {
+        note!("✖ {}: {} failed", failure.title, join_names(nodes));
+        note!("    {}", failure.message);
+        note!("    {}", failure.code);
     }
 
     let Some(error) = &view.error else {
@@ -181,7 +200,7 @@ fn print_failures(view: &OperationView) {
     );
     let is_printed = failures
         .iter()
-        .any(|((_, code, message), _)| **code == error.code && error.message.ends_with(*message));
+        .any(|(failure, _)| failure.code == error.code && error.message.ends_with(failure.message));
     if is_printed {
         note!("{result}");
     } else {
@@ -226,6 +245,7 @@ fn print_rejected_configs(view: &OperationView) {
     }
 }
 
+/// Says what was restored after a removal was aborted, which the phase `Compensated` stands for.
 fn print_aborted_removal(view: &OperationView) {
     // An old operation lists only the nodes with problems; `forgotten` counts the others.
     let restored_nodes: usize = view

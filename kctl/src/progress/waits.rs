@@ -72,25 +72,28 @@ impl WaitThrottle {
         self.last_line_at = Instant::now();
     }
 
-    /// Like [`Self::should_print`], but also true when a printed wait gets another message.
+    /// Like [`Self::should_print`], but an ordinary wait is printed again if its message changes.
     pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
         let reason = Code::parse(&wait.reason);
-        let was_printed =
-            self.printed
-                .contains(&PrintedWait::new(stage, &reason, Detail::Ordinary));
-        let is_due = self.should_print(stage, &reason, &wait.node);
-
-        if !is_due && !was_printed {
-            return false;
+        if self.should_print(stage, &reason, &wait.node) {
+            self.record_message(stage, &reason, &wait.message);
+            return true;
         }
 
-        // Ignore digits, so that a changing counter is no new reason to wait.
-        let cause = wait.message.replace(|c: char| c.is_ascii_digit(), "");
-        let has_new_cause =
-            self.printed
-                .insert(PrintedWait::new(stage, &reason, Detail::Message(cause)));
+        let ordinary_wait = PrintedWait::new(stage, &reason, Detail::Ordinary);
+        if !self.printed.contains(&ordinary_wait) {
+            // It is an obstacle that was printed before, or an ordinary wait that is not due yet.
+            return false;
+        }
+        let is_new_message = self.record_message(stage, &reason, &wait.message);
         // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.
-        is_due || (has_new_cause && reason != Code::IN_PROGRESS)
+        is_new_message && reason != Code::IN_PROGRESS
+    }
+
+    /// Returns whether the message is new. Digits do not count, because they may be a counter.
+    fn record_message(&mut self, stage: &str, reason: &Code, message: &str) -> bool {
+        let without_digits = message.replace(|c: char| c.is_ascii_digit(), "");
+        self.printed.insert(PrintedWait::new(stage, reason, Detail::Message(without_digits)))
     }
 
     /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each

@@ -1,6 +1,7 @@
 //! Renders `kctl status` as text: problems first, then members, nodes, plugins and operations.
 //!
 //! Long lists are summarised, so the text does not grow with the fleet unless the format is wide.
+//! A summary has counts, and rows only for the *exceptions*: nodes or plugins that need a look.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use kctl_shared::attention::{self, MAX_NAMED, UnmanagedPlugin, join_names};
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
+use kctl_shared::proto::v1::{AttentionView, NodeView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
 use kctl_shared::suggestion::find_commands;
 use kctl_shared::word::{Tone, mark};
@@ -68,7 +69,8 @@ fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
         .filter(|reach| !reach.is_running_everywhere() || !reach.plugin.operation.is_empty())
         .map(|reach| reach.plugin.clone())
         .collect();
-    if let Some(shown) = exceptions.chunks(limit).next() {
+    if !exceptions.is_empty() {
+        let shown = &exceptions[..exceptions.len().min(limit)];
         out.push_str(&printer.render_table(&plugin_table(shown, &view.nodes, wide)));
     }
     out + &count_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
@@ -81,20 +83,36 @@ fn count_hidden_exceptions(total: usize, limit: usize) -> String {
     }
 }
 
+/// What operations must have in common, so that a few of them can stand for the others.
+#[derive(PartialEq)]
+enum Situation<'a> {
+    /// The operation with this id is always shown.
+    Alone(&'a str),
+    InBatch {
+        batch: &'a str,
+        phase: &'a str,
+        reasons_to_wait: BTreeSet<&'a String>,
+    },
+}
+
+impl<'a> Situation<'a> {
+    fn of(operation: &'a OperationView, format: Format) -> Self {
+        if operation.batch.is_empty() || format == Format::Wide {
+            return Self::Alone(&operation.id);
+        }
+        Self::InBatch {
+            batch: &operation.batch,
+            phase: &operation.phase,
+            reasons_to_wait: operation.waiting_on.iter().map(|wait| &wait.reason).collect(),
+        }
+    }
+}
+
 /// Shows the running operations, but only examples if many of a batch wait for the same reason.
 fn describe_operations(printer: &Printer, view: &StatusView) -> String {
     let mut operations: Vec<_> = view.operations.iter().collect();
     operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
-    let groups = group_by_key(operations.into_iter().map(|running| {
-        let stands_alone = running.batch.is_empty() || printer.format == Format::Wide;
-        let id = if stands_alone {
-            &running.id
-        } else {
-            &running.batch
-        };
-        let reasons: BTreeSet<_> = running.waiting_on.iter().map(|wait| &wait.reason).collect();
-        ((id, &running.phase, reasons), running)
-    }));
+    let groups = group_by_key(operations.into_iter().map(|running| (Situation::of(running, printer.format), running)));
 
     let mut out = String::new();
     for (_, alike) in groups {
@@ -180,11 +198,13 @@ fn describe_problem(item: &AttentionView, limit: usize) -> String {
     )
 }
 
-/// The fix without the problem's nodes, if it ends with a command that lists them.
+/// The fix without the problem's nodes, if it ends with a command that lists them. For example,
+/// `kctl node unhold kong-1 kong-2` becomes `kctl node unhold `.
 fn strip_node_names(item: &AttentionView) -> Option<&str> {
     let command = find_commands(&item.fix).last()?;
     let without_names = item.fix.strip_suffix(&item.nodes.join(" "))?;
-    let names_are_in_command = command.range.contains(&without_names.len());
+    let start_of_names = without_names.len();
+    let names_are_in_command = command.range.contains(&start_of_names);
     names_are_in_command.then_some(without_names)
 }
 
@@ -220,6 +240,19 @@ fn rank_exceptions<'a>(
     mut nodes: Vec<&'a NodeView>,
     problems: &[AttentionView],
 ) -> Vec<&'a NodeView> {
+    let ranks = rank_nodes_with_problems(problems);
+    nodes.retain(|node| ranks.contains_key(node.id.as_str()) || is_unusual(node));
+    nodes.sort_by_key(|node| {
+        ranks
+            .get(node.id.as_str())
+            .copied()
+            .unwrap_or(Rank::NoProblem)
+    });
+    nodes
+}
+
+/// The rank of each node's most urgent problem, by the id of the node.
+fn rank_nodes_with_problems(problems: &[AttentionView]) -> BTreeMap<&str, Rank> {
     let mut node_count_by_code: BTreeMap<&str, usize> = BTreeMap::new();
     for problem in problems {
         *node_count_by_code.entry(&problem.code).or_default() += problem.nodes.len();
@@ -233,23 +266,18 @@ fn rank_exceptions<'a>(
             Rank::Warning(count)
         };
         for node in &problem.nodes {
-            let best = ranks.entry(node.as_str()).or_insert(rank);
-            *best = rank.min(*best);
+            let most_urgent = ranks.entry(node.as_str()).or_insert(rank);
+            *most_urgent = rank.min(*most_urgent);
         }
     }
-
-    nodes.retain(|node| ranks.contains_key(node.id.as_str()) || is_unusual(node));
-    nodes.sort_by_key(|node| {
-        ranks
-            .get(node.id.as_str())
-            .copied()
-            .unwrap_or(Rank::NoProblem)
-    });
-    nodes
+    ranks
 }
 
 fn is_unusual(node: &NodeView) -> bool {
-    let is_troubled = |word: &str| matches!(mark(word).0, Tone::Warn | Tone::Bad);
+    let is_troubled = |word: &str| {
+        let (tone, _symbol) = mark(word);
+        matches!(tone, Tone::Warn | Tone::Bad)
+    };
     node.state != NodeState::Live
         || !node.ready
         || node.plugins.iter().any(|plugin| is_troubled(&plugin.state))
@@ -310,7 +338,7 @@ fn sort_nodes_and_describe(plugin: &mut UnmanagedPlugin<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use kctl_shared::proto::v1::{
-        Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
+        Condition, NodePluginView, NodeStepView, PluginView, StepView, WaitingOn,
     };
 
     use super::*;

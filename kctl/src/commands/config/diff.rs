@@ -29,10 +29,9 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         ));
     }
 
-    // `outcome` ends a list of problems with the remark that nothing was changed. A diff never
-    // changes anything, so it omits that.
+    // A diff never changes anything, so its errors need not say what it has changed.
     let mut files = Files {
-        outcome: "",
+        failure_note: "",
         ..read_files_or_report(ctx, &args.files)?
     };
     let mut changes =
@@ -69,6 +68,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 }
 
+/// Sends the same requests through the installed and the new releases, in temporary Kongs.
+/// `installs` describes the plugins of `changes.installs`, in the same order.
 async fn rehearse(
     ctx: &CommandContext,
     changes: &PluginChanges,

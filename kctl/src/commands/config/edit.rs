@@ -2,13 +2,15 @@
 //!
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
 
+mod assignments;
+
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
 };
 use kctl_shared::suggestion::SuggestedCommand;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::change::{compare, confirm_and_apply};
 use super::report::DiffOutput;
@@ -16,10 +18,12 @@ use super::show::{
     Secrets, describe_scope, fetch_configs, has_name, matches_scope, not_found_error, parse_scope,
     scope_parts,
 };
-use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ScopeArgs};
+use crate::cli::{ConfigIdsArgs, ConfigSetArgs, FlowArgs, ScopeArgs, WatchArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
+use crate::fail::Outcome;
+use assignments::EditedValues;
+pub use assignments::{apply_assignments, remove_field};
 
 /// Updates the plugin's configuration with this scope, or creates one.
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
@@ -38,11 +42,23 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         configs: vec![config],
         ..ConfigsRequest::default()
     };
+    // `FIELD=null` resets a field. `values` leaves such a field out, and `with_nulls` has it.
     let resets_a_field = with_nulls != values;
     if resets_a_field {
         check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
-    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
+    apply_request(ctx, request, &args.flow, args.watch).await
+}
+
+async fn apply_request(
+    ctx: &CommandContext,
+    request: ConfigsRequest,
+    flow: &FlowArgs,
+    watch: WatchArgs,
+) -> Outcome {
+    let no_files = None;
+    let no_saved_plan = None;
+    confirm_and_apply(ctx, request, no_files, flow, watch, no_saved_plan).await
 }
 
 fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {
@@ -113,53 +129,25 @@ async fn strip_config_prefix(
     })
 }
 
-/// A plugin's `config` after the assignments of the command line.
-pub struct EditedValues {
-    /// What kctl sends. `FIELD=null` resets a field, so that field is left out: Kong would store a
-    /// null, and fills in the default only for a missing field.
-    pub values: Value,
-    /// The same, but with each reset field as `null`, so that its name can be checked.
-    with_nulls: Value,
-}
-
-/// Applies each `PATH=TEXT` to the existing JSON. Fields that no assignment names are kept.
-pub fn apply_assignments(
-    existing_json: &str,
-    assignments: &[(String, String)],
-) -> Outcome<EditedValues> {
-    let mut values: Value = serde_json::from_str(existing_json).unwrap_or_default();
-    let mut with_nulls = values.clone();
-    for (path, text) in assignments {
-        let path_error = |part: &str| {
-            let message = format!("{path}: {part} is not a record, so it has no fields");
-            CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
-        };
-        // A text that is not JSON is a string.
-        let value: Value =
-            serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-        if value.is_null() {
-            remove_field(&mut values, path);
-        } else {
-            set_field(&mut values, path, value.clone()).map_err(path_error)?;
-        }
-        set_field(&mut with_nulls, path, value).map_err(path_error)?;
-    }
-    Ok(EditedValues { values, with_nulls })
-}
-
 fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
     let Some(config) = &view.config else {
         return false;
     };
+    if config.plugin != wanted.plugin {
+        return false;
+    }
     let scope = scope_parts(config);
     let wanted_scope = scope_parts(wanted);
+    if scope == wanted_scope {
+        return true;
+    }
+
     // One side may name a route by id and the other by name, so the texts can differ. The scopes
     // are still the same if the leader says that the configuration applies to the wanted scope, and
     // both name the same kinds of entities.
     let applies_to_wanted_scope = view.effective.is_some();
     let names_same_kinds = scope.map(String::is_empty) == wanted_scope.map(String::is_empty);
-    let is_equivalent = applies_to_wanted_scope && names_same_kinds;
-    config.plugin == wanted.plugin && (scope == wanted_scope || is_equivalent)
+    applies_to_wanted_scope && names_same_kinds
 }
 
 /// Fails if `values` has a field that the plugin's schema lacks. The real request leaves reset
@@ -181,37 +169,6 @@ async fn check_field_names(
     }
 }
 
-pub fn remove_field(values: &mut Value, path: &str) {
-    let Value::Object(fields) = values else {
-        return;
-    };
-    match path.split_once('.') {
-        None => drop(fields.shift_remove(path)),
-        Some((record, rest)) => {
-            if let Some(inner) = fields.get_mut(record) {
-                remove_field(inner, rest);
-            }
-        }
-    }
-}
-
-/// Sets the field at a path such as `redis.host`, and creates missing records on the way. The error
-/// is the name of the field on the way that is not a record.
-fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
-    let mut field = values;
-    let mut field_name = "config";
-    for part in path.split('.') {
-        if field.is_null() {
-            *field = Value::Object(Map::new());
-        }
-        let record = field.as_object_mut().ok_or(field_name)?;
-        field = record.entry(part).or_insert(Value::Null);
-        field_name = part;
-    }
-    *field = new;
-    Ok(())
-}
-
 /// Finds the configurations that the user names by id, by instance name, or by plugin and scope.
 async fn find_named_configs(
     ctx: &CommandContext,
@@ -219,23 +176,30 @@ async fn find_named_configs(
 ) -> Outcome<Vec<ConfigView>> {
     let existing = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
     let mut views = Vec::new();
-    for id in &args.ids {
-        let id = id.strip_prefix("config/").unwrap_or(id);
-        let mut configs = existing
+    for name in &args.ids {
+        let name = name.strip_prefix("config/").unwrap_or(name);
+        let by_own_name = existing
             .iter()
-            .filter_map(|view| Some((view, view.config.as_ref()?)));
-        // Match only ids and instance names here. A plugin's name may fit several configurations,
-        // so it is looked up with its exact scope below.
-        let identified = configs.find(|(_, config)| {
-            has_name(config, id) && config.plugin != id && matches_scope(config, &args.scope)
-        });
-        let view = match identified {
-            Some((view, _)) => Some(view.clone()),
-            None => find_in_scope(ctx, &args.group.group, id, &args.scope).await?,
+            .find(|view| has_id_or_instance_name(view, name, &args.scope));
+        let view = match by_own_name {
+            Some(view) => Some(view.clone()),
+            // The name may be that of a plugin, which has one configuration for each scope.
+            None => find_in_scope(ctx, &args.group.group, name, &args.scope).await?,
         };
-        views.push(view.ok_or_else(|| explain_missing_config(id, args, &existing))?);
+        views.push(view.ok_or_else(|| explain_missing_config(name, args, &existing))?);
     }
     Ok(views)
+}
+
+fn has_id_or_instance_name(view: &ConfigView, name: &str, scope: &ScopeArgs) -> bool {
+    let Some(config) = &view.config else {
+        return false;
+    };
+    // `has_name` would accept the name of the plugin too.
+    if config.plugin == name {
+        return false;
+    }
+    has_name(config, name) && matches_scope(config, scope)
 }
 
 /// Says whether the name is unknown, or only the scope is wrong.
@@ -278,7 +242,7 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
+    apply_request(ctx, request, &args.flow, args.watch).await
 }
 
 /// Makes kctl manage configurations that were created without it.
@@ -291,24 +255,5 @@ pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
         adopt: true,
         ..ConfigsRequest::default()
     };
-    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_path_sets_one_field_and_keeps_the_others() {
-        let mut values = json!({"minute": 5, "redis": {"port": 6379}});
-        set_field(&mut values, "redis.host", json!("cache")).unwrap();
-        set_field(&mut values, "hour", json!(9)).unwrap();
-        assert_eq!(
-            values,
-            json!({"minute": 5, "hour": 9, "redis": {"port": 6379, "host": "cache"}})
-        );
-        assert_eq!(set_field(&mut values, "minute.x", json!(1)), Err("minute"));
-    }
+    apply_request(ctx, request, &args.flow, args.watch).await
 }

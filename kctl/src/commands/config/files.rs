@@ -19,7 +19,7 @@ use crate::cli::FilesArgs;
 #[derive(Clone, Default)]
 pub struct Files {
     pub request: ConfigsRequest,
-    /// How many entities of each other kind (services, routes, …) the files have.
+    /// How many services, routes and so on the files have, by kind. kctl leaves these to decK.
     pub left_alone: BTreeMap<String, usize>,
     /// The plugins that the files ask for with `_kctl`.
     pub plugins: Vec<PluginRequirement>,
@@ -27,10 +27,10 @@ pub struct Files {
     pub lists_plugins: bool,
     /// The routes, services and consumers that the files define, and configure plugins for.
     pub objects: Vec<DeclaredObject>,
-    /// The installed plugins that the files lack, and that stay.
+    /// The installed plugins that the files do not list, and that kctl does not remove.
     pub unlisted: Vec<String>,
     /// The line to print after problems. It says what the command has changed so far.
-    pub outcome: &'static str,
+    pub failure_note: &'static str,
     /// Writing the configurations is one step of a command that also changes plugins.
     pub is_one_step: bool,
     /// The configurations of `request`, in the same order, with their places in the files.
@@ -93,7 +93,7 @@ impl Files {
             lists_plugins: document.lists_plugins,
             objects: select_referenced(document.objects, &document.entries),
             unlisted: Vec::new(),
-            outcome: UNCHANGED,
+            failure_note: UNCHANGED,
             is_one_step: false,
             entries: document.entries,
             env_values: EnvValues::new(used_values.take()),
@@ -117,12 +117,13 @@ impl Files {
         files
     }
 
-    /// Whether the files define what this field, such as `route`, of a configuration refers to.
+    /// Whether the files also define the entity that the configuration at `index` refers to in
+    /// `field`. For example, the field is `route: cart`, and the files have a route named `cart`.
     pub fn defines_target_of(&self, index: u32, field: &str) -> bool {
         let Some(located) = self.entries.get(index as usize) else {
             return false;
         };
-        let Some((kind, text)) = located
+        let Some((kind, target)) = located
             .entry
             .scope
             .parts()
@@ -131,7 +132,7 @@ impl Files {
             return false;
         };
         self.objects.iter().any(|object| {
-            object.kind == kind && object.references().any(|reference| reference == text)
+            object.kind == kind && object.references().any(|reference| reference == target)
         })
     }
 
@@ -143,6 +144,7 @@ impl Files {
     }
 }
 
+/// Keeps the routes, services and consumers that at least one configuration applies to.
 fn select_referenced(
     mut objects: Vec<DeclaredObject>,
     entries: &[LocatedEntry],

@@ -73,11 +73,15 @@ pub async fn wait_and_print(
     ctx.printer.print_report(&inline_json(&report), &name, || {
         describe_result(revision, &own_revision, &newest, group)
     })?;
+    ensure_none_rejected(&newest, &report.masked_values)
+}
 
+/// Prints each configuration that Kong has rejected, and fails if there is one.
+fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) -> Outcome {
     for problem in &newest.refused {
         plain_note!(
             "✖ Kong rejected {}\n    {}",
-            report.masked_values.mask_text(&problem.message),
+            masked_values.mask_text(&problem.message),
             problem.code
         );
     }
@@ -99,10 +103,11 @@ async fn wait_for_newest_revision(
 ) -> Outcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
-    // The throttle tells waits apart by stage, but this command has only one.
-    let only_stage = "";
-    let mut last_message = String::new();
-    let mut throttle = WaitThrottle::without_bars(flow.timeout);
+    let mut progress = WaitPrinter {
+        style: flow.progress,
+        throttle: WaitThrottle::without_bars(flow.timeout),
+        last_message: String::new(),
+    };
 
     loop {
         let request = ConfigHistoryRequest {
@@ -118,22 +123,7 @@ async fn wait_for_newest_revision(
             return Ok(revisions);
         }
 
-        if let Some(wait) = &newest.waiting
-            && !wait.message.is_empty()
-        {
-            match flow.progress {
-                ProgressStyle::Json if wait.message != last_message => {
-                    eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
-                }
-                ProgressStyle::Auto | ProgressStyle::Plain
-                    if throttle.should_print_update(only_stage, wait) =>
-                {
-                    note!("… {}", wait.message)
-                }
-                _ => {}
-            }
-            last_message.clone_from(&wait.message);
-        }
+        progress.print_wait_of(&newest);
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             let history = SuggestedCommand::new("config history").group(group);
@@ -145,7 +135,40 @@ async fn wait_for_newest_revision(
     }
 }
 
-/// Masks the values of variables, because a plugin may quote its configuration in an error.
+/// Prints what a revision waits for, without repeating it at every poll.
+struct WaitPrinter {
+    style: ProgressStyle,
+    throttle: WaitThrottle,
+    last_message: String,
+}
+
+impl WaitPrinter {
+    fn print_wait_of(&mut self, revision: &ConfigRevisionView) {
+        let Some(wait) = &revision.waiting else {
+            return;
+        };
+        if wait.message.is_empty() {
+            return;
+        }
+        // The throttle tells waits apart by stage, but this command has only one.
+        let only_stage = "";
+        match self.style {
+            ProgressStyle::Json if wait.message != self.last_message => {
+                eprintln!("{}", serde_json::to_string(revision).unwrap_or_default())
+            }
+            ProgressStyle::Auto | ProgressStyle::Plain
+                if self.throttle.should_print_update(only_stage, wait) =>
+            {
+                note!("… {}", wait.message)
+            }
+            _ => {}
+        }
+        self.last_message.clone_from(&wait.message);
+    }
+}
+
+/// Masks the values that the files took from environment variables. They may be secrets, and a
+/// plugin may quote its configuration in an error.
 fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
     for error in revision.harm.iter_mut().chain(&mut revision.undo_error) {
         error.message = values.mask_text(&error.message);
@@ -165,6 +188,7 @@ fn describe_result(
     newest: &ConfigRevisionView,
     group: &str,
 ) -> String {
+    // `worse` means that clients are served worse, but in a way that may be intended.
     let mark = if newest.refused.is_empty() && !own_revision.worse {
         "✔"
     } else {
@@ -196,7 +220,8 @@ fn describe_harm(
     let number = own_revision.number;
     let undo = SuggestedCommand::new("config undo").group(group);
     let history = SuggestedCommand::new("config history").group(group);
-    let was_undone = newest.undo_to == Some(number - 1) && newest.refused.is_empty();
+    let restores_previous_revision = newest.undo_to == Some(number - 1);
+    let was_undone = restores_previous_revision && newest.refused.is_empty();
     let outcome = match &own_revision.undo_error {
         Some(why) => format!(
             "✖ Revision {number} does harm, and kctl could not undo it: {}; try: {undo}",

@@ -1,44 +1,40 @@
 //! Finds out all that `kctl apply` would do, and all that would stop it, without changing anything.
 //!
 //! 1. [`releases`] tries the installs and removals on the leader, and describes them.
-//! 2. The linter reads the schemas that change. An agent compares the files with Kong as if it had
-//!    these schemas already. Its answer is the *forecast*.
+//! 2. The linter reads the schemas of the new releases. An agent compares the files with Kong as if
+//!    it had these schemas already. Its answer is the [`forecast`].
 //! 3. [`values`] runs the new schemas' validators, which Kong cannot do yet.
 //!
-//! If a schema stays unknown, its configurations are *deferred*: compared only after the install.
-//!
-//! Routes, services and consumers in the files are created by decK, Kong's own tool. A problem
-//! `awaits_deck` if it goes away once decK has run. With [`Timing::Later`], decK runs first.
+//! If the linter cannot read a schema, that plugin's configurations are *deferred*: they are
+//! compared only after the install.
 
 pub mod coverage;
+mod forecast;
 pub mod releases;
 mod values;
 
 use std::collections::BTreeSet;
 
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::scope::DeclaredObject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
-    ComingObject, ConfigChange, ConfigForecast, ConfigsRequest, ForecastRequest,
-};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, InheritedConfig};
 
 use super::change::compare;
 use super::files::Files;
+use super::plugin_diff::Install;
 use super::plugins::PluginChanges;
 use super::report::DiffOutput;
-use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::install::InstallOptions;
 use crate::fail::Outcome;
 use crate::output::adapt_suggestions;
+pub use forecast::check_without_schemas;
+use forecast::{forecast_or_defer_all, without_deferred};
 use releases::Timing;
-use values::Schemas;
+use values::{Findings, Schemas};
 
 pub struct Plan {
     pub report: DiffOutput,
-    /// As in `report`, but with the values of variables.
+    /// The changes of `report`, without its masking of values from environment variables.
     pub changes: Vec<ConfigChange>,
     /// The plugins whose configurations are deferred.
     pub deferred: BTreeSet<String>,
@@ -48,7 +44,8 @@ pub struct Plan {
     pub is_read_only: bool,
 }
 
-/// Makes the plan. Also records in `changes` which releases may drop values.
+/// Makes the plan. If a release has no field for a value that Kong has now, this also permits its
+/// install to drop that value, in `changes.options`.
 pub async fn make(
     ctx: &CommandContext,
     files: &Files,
@@ -66,49 +63,20 @@ pub async fn make(
     check_without_schemas(ctx, &deferred_files, timing).await?;
 
     let mut comparison = forecast.comparison.take().unwrap_or_default();
-    // The comparison lacked the deferred configurations, so a prune would delete them. Drop all
-    // changes of their plugins.
-    let deferred: BTreeSet<_> = deferred_files
-        .request
-        .configs
-        .iter()
-        .map(|config| config.plugin.clone())
-        .collect();
-    comparison
-        .changes
-        .retain(|change| !deferred.contains(&change.plugin));
-    let policy = changes.options.request.policy.as_ref();
-    if policy.is_some_and(|policy| policy.no_traffic_check) {
-        comparison.traffic_warnings.clear();
-    }
+    let deferred = list_configured_plugins(&deferred_files);
+    trim_comparison(&mut comparison, &deferred, &changes.options);
 
     schemas.mask_all_values_of(&forecast.with_secret_fields);
-    let mut validate = |installs: &mut [_]| {
-        schemas.validate(
-            ctx,
-            &compared_files.request,
-            &forecast.inherited,
-            installs,
-            &mut changes.options,
-        )
-    };
-    let mut findings = validate(&mut installs)?;
-    // If a release rejects values that the files replace, try it with the new values written first.
-    let first_values = select_first_values(
+    let value_check = ValueCheck {
         ctx,
+        schemas: &schemas,
         files,
-        &findings.with_outdated_values,
-        &comparison.changes,
-    )
-    .await?;
-    if first_values.is_some() {
-        for install in &mut installs {
-            install.values_first = findings.with_outdated_values.contains(&install.plugin);
-        }
-        findings = validate(&mut installs)?;
-    }
-    findings.add_problems_to(&mut comparison);
-    warnings.extend(findings.warnings);
+        compared_files: &compared_files,
+        configs_in_kong: &forecast.inherited,
+    };
+    let first_values = value_check
+        .run(&mut installs, &mut changes.options, &mut comparison, &mut warnings)
+        .await?;
 
     if forecast.read_only && !comparison.changes.is_empty() {
         warnings.push("apply cannot write these configurations, because the group has neither a database nor --own-config".to_owned());
@@ -133,6 +101,28 @@ pub async fn make(
     })
 }
 
+fn list_configured_plugins(files: &Files) -> BTreeSet<String> {
+    let configs = &files.request.configs;
+    configs.iter().map(|config| config.plugin.clone()).collect()
+}
+
+/// Removes the changes and warnings that do not apply to this plan.
+fn trim_comparison(
+    comparison: &mut ConfigComparison,
+    deferred: &BTreeSet<String>,
+    options: &InstallOptions,
+) {
+    // The compared request lacked the deferred configurations. So with `--prune`, the comparison
+    // wrongly lists them as deletions.
+    comparison
+        .changes
+        .retain(|change| !deferred.contains(&change.plugin));
+    let policy = options.request.policy.as_ref();
+    if policy.is_some_and(|policy| policy.no_traffic_check) {
+        comparison.traffic_warnings.clear();
+    }
+}
+
 fn add_masked_warnings(report: &mut DiffOutput, warnings: &[String]) {
     for warning in warnings {
         let warning = adapt_suggestions(&report.masked_values.mask_text(warning));
@@ -142,7 +132,53 @@ fn add_masked_warnings(report: &mut DiffOutput, warnings: &[String]) {
     }
 }
 
-/// The part of the request about `plugins`, if their running releases accept it.
+/// Checks that the new releases accept both the values in Kong and those in the files.
+struct ValueCheck<'a> {
+    ctx: &'a CommandContext,
+    schemas: &'a Schemas,
+    files: &'a Files,
+    /// `files` without the deferred configurations.
+    compared_files: &'a Files,
+    configs_in_kong: &'a [InheritedConfig],
+}
+
+impl ValueCheck<'_> {
+    /// Adds its findings to `comparison` and `warnings`. Returns [`Plan::first_values`].
+    async fn run(
+        &self,
+        installs: &mut [Install],
+        options: &mut InstallOptions,
+        comparison: &mut ConfigComparison,
+        warnings: &mut Vec<String>,
+    ) -> Outcome<Option<Files>> {
+        let mut findings = self.validate(installs, options)?;
+
+        // A release may reject a value in Kong that the files replace anyway. Then plan to write
+        // the new value before the install, and validate again for that order.
+        let plugins = &findings.with_outdated_values;
+        let first_values =
+            select_first_values(self.ctx, self.files, plugins, &comparison.changes).await?;
+        if first_values.is_some() {
+            for install in installs.iter_mut() {
+                install.values_first = plugins.contains(&install.plugin);
+            }
+            findings = self.validate(installs, options)?;
+        }
+
+        findings.add_problems_to(comparison);
+        warnings.extend(findings.warnings);
+        Ok(first_values)
+    }
+
+    fn validate(&self, installs: &mut [Install], options: &mut InstallOptions) -> Outcome<Findings> {
+        let request = &self.compared_files.request;
+        self.schemas
+            .validate(self.ctx, request, self.configs_in_kong, installs, options)
+    }
+}
+
+/// Selects the configurations of `plugins`, to write them before the installs. Returns `None` if
+/// there are no such plugins, or if the releases that run now would reject the new values.
 async fn select_first_values(
     ctx: &CommandContext,
     files: &Files,
@@ -158,6 +194,7 @@ async fn select_first_values(
     first.request.delete = list_deleted_ids(changes, |plugin| plugins.contains(plugin));
 
     let report = DiffOutput::new(compare(ctx, &first.request).await?, Some(&first));
+    // A missing route or service that decK will create says nothing about the values.
     let is_accepted = report.problems.iter().all(|problem| problem.awaits_deck);
     Ok(is_accepted.then_some(first))
 }
@@ -171,91 +208,4 @@ pub fn list_deleted_ids(
         .filter(|change| change.action == Action::Delete && includes_plugin(&change.plugin))
         .map(|change| change.id.clone())
         .collect()
-}
-
-fn without_deferred(files: &Files, schemas: &Schemas) -> Files {
-    files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin))
-}
-
-/// An older cluster makes no forecasts. It can compare only the plugins whose schemas stay.
-async fn forecast_or_defer_all(
-    ctx: &CommandContext,
-    files: &Files,
-    schemas: &mut Schemas,
-    timing: Timing,
-) -> Result<ConfigForecast, Fault> {
-    match request_forecast(ctx, files, schemas, timing).await {
-        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
-            schemas.defer_all(&fault.message);
-            let request = without_deferred(files, schemas).request;
-            Ok(ConfigForecast {
-                comparison: Some(compare(ctx, &request).await?),
-                ..ConfigForecast::default()
-            })
-        }
-        outcome => outcome,
-    }
-}
-
-async fn request_forecast(
-    ctx: &CommandContext,
-    files: &Files,
-    schemas: &Schemas,
-    timing: Timing,
-) -> Result<ConfigForecast, Fault> {
-    ctx.client
-        .require_level(Level::FIVE, "comparing with coming releases")
-        .await?;
-    let files = without_deferred(files, schemas);
-    let request = ForecastRequest {
-        configs: Some(files.request.clone()),
-        schemas: schemas.to_messages(),
-        objects: match timing {
-            Timing::Later => files.objects.iter().cloned().map(to_message).collect(),
-            Timing::Now => Vec::new(),
-        },
-    };
-    ctx.client.unary(ConfigApi::forecast, request).await
-}
-
-fn to_message(object: DeclaredObject) -> ComingObject {
-    ComingObject {
-        kind: object.kind.as_str().to_owned(),
-        name: object.name.unwrap_or_default(),
-        id: object.id.unwrap_or_default(),
-        custom_id: object.custom_id.unwrap_or_default(),
-    }
-}
-
-/// Checks configurations of plugins that are not installed yet, as far as that is possible without
-/// their schemas.
-pub async fn check_without_schemas(ctx: &CommandContext, files: &Files, timing: Timing) -> Outcome {
-    const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
-        Code::CONFIG_REFERENCE_UNKNOWN,
-        Code::CONFIG_REFERENCE_AMBIGUOUS,
-        Code::CONFIG_ID_INVALID,
-        Code::CONFIG_INSTANCE_NAME_INVALID,
-        Code::CONFIG_TAG_INVALID,
-    ];
-    if files.request.configs.is_empty() {
-        return Ok(());
-    }
-    // These files may be only a part of the request, so what they lack is not to be deleted.
-    let request = ConfigsRequest {
-        prune: false,
-        ..files.request.clone()
-    };
-    let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
-    report
-        .problems
-        .retain(|problem| CHECKABLE_WITHOUT_SCHEMA.contains(&problem.code));
-    if timing == Timing::Later {
-        report.problems.retain(|problem| !problem.awaits_deck);
-    }
-    if report.problems.is_empty() {
-        Ok(())
-    } else {
-        // This returns an error, because the report has problems.
-        report.print(ctx)
-    }
 }

@@ -1,23 +1,27 @@
-//! Compares the plugins that decK files list in `_kctl.plugins` with those of the group.
+//! Compares the plugins that decK files list with those of the group, for `kctl diff` and `apply`.
 //!
-//! An entry has a name, and may have a version and a source. A path or a URL is packed every time,
-//! and compared by content. A version of a rock never changes, so an installed one is not fetched
-//! again, unless a lock has to cover it.
+//! ```text
+//! _kctl:
+//!   plugins:
+//!   - {name: rate-guard, source: ./rate-guard}
+//!   - {name: oidc, version: 2.1.0, source: kong-oidc}
+//! ```
 //!
-//! A release's *origin* is the rock that it was packed from. A *lock* (`--lock`) records exact rocks.
-//! Entries whose sources are fetched together form a *batch*.
+//! For each of these *entries*, [`supply`] decides where its release comes from. Sources are then
+//! fetched and packed in batches. Each package that differs from the installed one is an install.
 
+mod matching;
 mod sources;
+mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_package::Package;
-use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
-use kctl_source::{Reference, find_installed};
+use kctl_shared::proto::v1::PluginView;
+use kctl_source::find_installed;
 
 use super::files::Files;
 use crate::cli::{FilePluginsArgs, FlowArgs, RocksArgs};
@@ -28,10 +32,12 @@ use crate::commands::plugin::install::go_server::inherit_options;
 use crate::commands::plugin::install::libraries::drop_unwanted_loaders;
 use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve};
 use crate::commands::plugin::source::{Destination, NewLock};
-use crate::commands::plugin::{catalogue, release};
+use crate::commands::plugin::release;
 use crate::fail::{CliError, Outcome};
 use crate::query::group_plugins;
-use sources::{Batches, EntryBatch, build_reference, find_entry, find_rock};
+use matching::{check_version, has_same_content, has_version};
+use sources::{Batches, EntryBatch, find_entry};
+use supply::{Supply, locate_release};
 
 /// What has to change so that the group has the plugins of the files.
 pub struct PluginChanges {
@@ -42,22 +48,9 @@ pub struct PluginChanges {
     pub installs: Vec<CheckedPlugin>,
     pub removals: Vec<String>,
     pub warnings: Vec<String>,
+    /// The new content of the `--lock` file, which records the exact rocks.
     pub lock: Option<NewLock>,
     pub options: InstallOptions,
-}
-
-/// Where the release for an entry comes from.
-enum Supply {
-    /// The installed release stays.
-    Installed,
-    /// The cluster has that version from an earlier upload.
-    Stored(Box<Candidate>),
-    /// It has to be fetched and packed.
-    Source {
-        reference: Reference,
-        /// For an entry without a source: the rock that was found by the plugin's name.
-        found_rock: Option<RockOrigin>,
-    },
 }
 
 impl PluginChanges {
@@ -69,7 +62,8 @@ impl PluginChanges {
         flow: &FlowArgs,
     ) -> Outcome<Self> {
         let group = group_name(&files.request.group);
-        // The request id and `--detach` belong to the configurations, which follow the installs.
+        // These options are for the installs. The caller handles the dry run and the confirmation,
+        // and keeps the request id and `--detach` for the configurations, which come later.
         let flow = FlowArgs {
             request_id: None,
             detach: false,
@@ -113,41 +107,7 @@ impl PluginChanges {
         }
         let mut changes = Self::none(ctx, files, args, flow).await?;
 
-        let mut batches = Batches::default();
-        let mut candidates = Vec::new();
-        for entry in deduplicate(&files.plugins)? {
-            let current = find_installed(&changes.installed, &entry.name).cloned();
-            let name = current.as_ref().map_or(&entry.name, |plugin| &plugin.name);
-            changes.listed.insert(name.clone());
-            match locate_release(ctx, entry, current.as_ref(), &args.rocks).await? {
-                Supply::Installed => {}
-                Supply::Stored(candidate) => candidates.push(*candidate),
-                Supply::Source {
-                    reference,
-                    found_rock,
-                } => {
-                    let package = download_current(ctx, current.as_ref()).await;
-                    changes.keep_permission_to_shadow(package.as_ref());
-                    let batch = batches.assign(
-                        &reference,
-                        package.as_ref(),
-                        args.rocks.clone().options(),
-                    )?;
-                    batch.add(entry, reference, package.as_ref());
-                    // An upgrade must come from the server on which its rock was found.
-                    if current.is_some()
-                        && let Some(origin) = found_rock
-                    {
-                        batch.request.add_origin(origin);
-                    }
-                }
-            }
-        }
-        let mut changed = Vec::new();
-        for batch in batches.all {
-            changed.extend(changes.pack_changed(ctx, batch).await?);
-        }
-        candidates.extend(prepare(ctx, changed, &changes.options).await?);
+        let candidates = changes.collect_new_releases(ctx, &files.plugins, &args.rocks).await?;
         if !candidates.is_empty() {
             changes.installs = check_for_group(ctx, candidates, &changes.options).await?;
         }
@@ -167,11 +127,57 @@ impl PluginChanges {
         self.installed.iter().find(|view| view.name == plugin)
     }
 
-    /// The options for one more request. The leader would take one with a used id for a retry.
+    /// The options with a new request id. The leader treats a request with a used id as a retry.
     pub fn fresh_options(&self) -> InstallOptions {
         let mut options = self.options.clone();
         options.request.request_id = uuid::Uuid::now_v7().to_string();
         options
+    }
+
+    /// Returns the releases of `entries` that the group does not run yet. Also fills in `listed`.
+    async fn collect_new_releases(
+        &mut self,
+        ctx: &CommandContext,
+        entries: &[PluginRequirement],
+        rocks: &RocksArgs,
+    ) -> Outcome<Vec<Candidate>> {
+        let mut batches = Batches::default();
+        let mut candidates = Vec::new();
+        for entry in deduplicate(entries)? {
+            let current = find_installed(&self.installed, &entry.name).cloned();
+            let name = current.as_ref().map_or(&entry.name, |plugin| &plugin.name);
+            self.listed.insert(name.clone());
+            match locate_release(ctx, entry, current.as_ref(), rocks).await? {
+                Supply::Installed => {}
+                Supply::Stored(candidate) => candidates.push(*candidate),
+                Supply::Source {
+                    reference,
+                    found_rock,
+                } => {
+                    let current_package = download_current(ctx, current.as_ref()).await;
+                    self.keep_permission_to_shadow(current_package.as_ref());
+                    let batch = batches.assign(
+                        &reference,
+                        current_package.as_ref(),
+                        rocks.clone().options(),
+                    )?;
+                    batch.add(entry, reference, current_package.as_ref());
+                    // An upgrade must come from the server on which its rock was found.
+                    if current.is_some()
+                        && let Some(origin) = found_rock
+                    {
+                        batch.request.add_origin(origin);
+                    }
+                }
+            }
+        }
+
+        let mut changed = Vec::new();
+        for batch in batches.all {
+            changed.extend(self.pack_changed(ctx, batch).await?);
+        }
+        candidates.extend(prepare(ctx, changed, &self.options).await?);
+        Ok(candidates)
     }
 
     /// If the installed release replaces modules of Kong, its upgrade may do so too.
@@ -196,39 +202,59 @@ impl PluginChanges {
         };
         let mut changed = Vec::new();
         let single_plugin_option = None;
-        for mut plugin in resolve(batch.request, &destination, single_plugin_option).await? {
-            match (&mut self.lock, plugin.lock.take()) {
-                (Some(lock), Some(more)) => lock.merge(more),
-                (None, first_lock) => self.lock = first_lock,
-                (Some(_), None) => {}
+        let plugins = resolve(batch.request, &destination, single_plugin_option).await?;
+        for mut plugin in plugins {
+            if let Some(lock) = plugin.lock.take() {
+                self.merge_lock(lock);
             }
+            plugin.loaded.package = self.adapt_to_group(ctx, plugin.loaded.package).await?;
 
-            plugin.loaded.package =
-                drop_unwanted_loaders(ctx, plugin.loaded.package, &self.options.request).await?;
-            if let Some(current) = self.find_current(plugin.loaded.package.plugin.as_str()) {
-                plugin.loaded.package =
-                    inherit_options(ctx, plugin.loaded.package, current).await?;
-            }
             let package = &plugin.loaded.package;
-            let entry = find_entry(&batch.entries, package);
             self.listed.insert(package.plugin.to_string());
-            match self.find_current(package.plugin.as_str()) {
-                Some(current) if has_same_content(package, current) => {
-                    if !has_version(entry, &current.version, current.origin.as_ref()) {
-                        check_version(entry, package)?;
-                        self.warnings.push(format!(
-                            "{} {} has the same files as the installed {}, which stays",
-                            package.plugin, package.version, current.version
-                        ));
-                    }
-                }
-                _ => {
-                    check_version(entry, package)?;
-                    changed.push(plugin);
-                }
+            if self.needs_install(find_entry(&batch.entries, package), package)? {
+                changed.push(plugin);
             }
         }
         Ok(changed)
+    }
+
+    fn merge_lock(&mut self, addition: NewLock) {
+        match &mut self.lock {
+            Some(lock) => lock.merge(addition),
+            None => self.lock = Some(addition),
+        }
+    }
+
+    /// Adjusts the package as an install into this group would: the files that kctl adds to load C
+    /// libraries, and the options of a Go plugin's server. Only then can its digest be compared.
+    async fn adapt_to_group(&self, ctx: &CommandContext, package: Package) -> Result<Package, Fault> {
+        let package = drop_unwanted_loaders(ctx, package, &self.options.request).await?;
+        match self.find_current(package.plugin.as_str()) {
+            Some(current) => inherit_options(ctx, package, current).await,
+            None => Ok(package),
+        }
+    }
+
+    /// Whether the group lacks the files of `package`. Fails if the entry names a wrong version.
+    fn needs_install(&mut self, entry: &PluginRequirement, package: &Package) -> Outcome<bool> {
+        let installed_with_same_files = self
+            .find_current(package.plugin.as_str())
+            .filter(|current| has_same_content(package, current));
+        let Some(current) = installed_with_same_files else {
+            check_version(entry, package)?;
+            return Ok(true);
+        };
+
+        // A new version number alone is no reason for a rollout.
+        if !has_version(entry, &current.version, current.origin.as_ref()) {
+            check_version(entry, package)?;
+            let warning = format!(
+                "{} {} has the same files as the installed {}, which stays",
+                package.plugin, package.version, current.version
+            );
+            self.warnings.push(warning);
+        }
+        Ok(false)
     }
 
     fn warn_of_operations(&mut self) {
@@ -245,8 +271,9 @@ impl PluginChanges {
         }
     }
 
-    /// Decides on the installed plugins that the files do not list.
-    fn decide_on_unlisted(&mut self, files: &mut Files, prunes: bool) {
+    /// Handles each installed plugin that the files do not list. If they configure it, it stays.
+    /// Otherwise `--prune-plugins` removes it, and without that option the report only names it.
+    fn decide_on_unlisted(&mut self, files: &mut Files, prune_plugins: bool) {
         let configured: BTreeSet<&String> = files
             .request
             .configs
@@ -263,57 +290,13 @@ impl PluginChanges {
                         "`_kctl.plugins` lacks {name}; it stays, because the files configure it"
                     ));
                 }
-            } else if prunes {
+            } else if prune_plugins {
                 self.removals.push(name.clone());
             } else {
                 files.unlisted.push(name.clone());
             }
         }
     }
-}
-
-async fn locate_release(
-    ctx: &CommandContext,
-    entry: &PluginRequirement,
-    current: Option<&PluginView>,
-    rocks: &RocksArgs,
-) -> Outcome<Supply> {
-    let with_wanted_version =
-        current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
-    let installed_rock = with_wanted_version.and_then(|plugin| plugin.origin.as_ref());
-    let must_fetch_for_lock = rocks.lock.is_some() && installed_rock.is_some();
-    let may_keep_installed = with_wanted_version.is_some() && !must_fetch_for_lock;
-
-    let mut found_rock = None;
-    if entry.source.is_none() {
-        if may_keep_installed {
-            return Ok(Supply::Installed);
-        }
-        let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
-        if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
-            return Ok(Supply::Stored(Box::new(candidate)));
-        }
-        found_rock = Some(find_rock(entry, current, &rocks.servers.rocks_servers).await?);
-    }
-
-    let mut reference = build_reference(entry, found_rock.as_ref())?;
-    if let Reference::Rock(wanted) = &mut reference
-        && let Some(installed) = installed_rock
-        && is_satisfied_by(wanted, installed)
-    {
-        if may_keep_installed {
-            return Ok(Supply::Installed);
-        }
-        // A new lock records the installed version, not the newest.
-        let is_lock_new = rocks.lock.as_ref().is_some_and(|path| !path.exists());
-        if is_lock_new && let Some(version) = RockVersion::parse(&installed.version) {
-            *wanted = Requirement::exactly(&wanted.full_name(), version);
-        }
-    }
-    Ok(Supply::Source {
-        reference,
-        found_rock,
-    })
 }
 
 /// Ignores errors: a release that the members have lost must not prevent its upgrade.
@@ -342,81 +325,4 @@ fn deduplicate(entries: &[PluginRequirement]) -> Result<Vec<&PluginRequirement>,
         }
     }
     Ok(distinct)
-}
-
-async fn download_stored(
-    ctx: &CommandContext,
-    entry: &PluginRequirement,
-) -> Outcome<Option<Candidate>> {
-    let Some(version) = &entry.version else {
-        return Ok(None);
-    };
-    let Some(stored) = catalogue::find_version(ctx, &entry.name, version).await else {
-        return Ok(None);
-    };
-    let package = release::download(&ctx.client, &stored.digest, version).await?;
-    Ok(Some(Candidate {
-        loaded: package.into(),
-        signature: String::new(),
-    }))
-}
-
-fn is_satisfied_by(wanted: &Requirement, origin: &RockOrigin) -> bool {
-    wanted.matches_name(&origin.rock)
-        && RockVersion::parse(&origin.version).is_some_and(|version| wanted.matches(&version))
-}
-
-/// Without a rocks server, packing leaves out the libraries that the installed release has. That is
-/// no change of the sources.
-fn has_same_content(package: &Package, current: &PluginView) -> bool {
-    let lacks_libraries = package.libraries.is_empty() && !current.libraries.is_empty();
-    if !lacks_libraries || package.version != current.version {
-        return package.digest().to_string() == current.digest;
-    }
-    // The digests cover the libraries too, so compare file by file.
-    let installed: BTreeSet<_> = current
-        .files
-        .iter()
-        .chain(&current.modules)
-        .map(|file| (&file.path, file.sha256.clone()))
-        .collect();
-    package.files.len() == current.files.len()
-        && package
-            .files
-            .iter()
-            .chain(&package.extras)
-            .all(|file| installed.contains(&(&file.entry.path, file.entry.sha256.to_string())))
-}
-
-/// Whether a release has the version that the entry asks for, if it asks for one. An entry with
-/// `1.0` accepts every revision of the rock, such as `1.0-2`.
-fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
-    let Some(wanted_version) = &entry.version else {
-        return true;
-    };
-    if wanted_version == version {
-        return true;
-    }
-    let rock_version = origin.and_then(|origin| RockVersion::parse(&origin.version));
-    match (rock_version, RockVersion::parse(wanted_version)) {
-        (Some(rock_version), Some(wanted_version)) => rock_version.equals(&wanted_version),
-        _ => false,
-    }
-}
-
-fn check_version(entry: &PluginRequirement, package: &Package) -> Result<(), Fault> {
-    let found = &package.version;
-    if has_version(entry, found, package.origin.as_ref()) {
-        return Ok(());
-    }
-    let version = entry.version.as_deref().unwrap_or_default();
-    let message = format!(
-        "{}: the source of {} has version {found}, not {version}",
-        entry.place, entry.name
-    );
-    Err(
-        Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint(format!(
-            "write `version: {found}` there, or correct the source"
-        )),
-    )
 }

@@ -6,8 +6,9 @@ use kctl_shared::fault::Fault;
 use serde::Serialize;
 
 pub(super) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
-pub const UNCHANGED: &str = "nothing was changed\n";
 
+// The lines that follow a list of problems. They say what the command has changed up to then.
+pub const UNCHANGED: &str = "nothing was changed\n";
 pub const ONLY_INSTALLED: &str =
     "the plugins are installed, but not configured; correct the file, then: kctl apply -f FILE\n";
 
@@ -18,7 +19,7 @@ pub struct ProblemOutput {
     #[serde(flatten)]
     pub place: FilePosition,
     pub hint: String,
-    /// It goes away once decK has created what the files define.
+    /// The problem is a missing route, service or consumer that decK will create from the files.
     #[serde(skip)]
     pub awaits_deck: bool,
 }

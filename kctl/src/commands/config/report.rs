@@ -27,7 +27,8 @@ use crate::output::adapt_suggestions;
 pub struct DiffOutput {
     /// Plugins that are installed first.
     pub installs: Vec<Install>,
-    /// How many configurations can be compared only after that, and are not among the changes.
+    /// How many configurations `changes` lacks, because their schemas are known only after the
+    /// installs.
     pub after_installs: usize,
     pub changes: Vec<ConfigChange>,
     /// Plugins that are removed last.
@@ -52,9 +53,9 @@ pub struct DiffOutput {
     /// That revision, with the result of checking traffic for harm from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ConfigRevisionView>,
-    /// The line to print after problems: [`UNCHANGED`], [`ONLY_INSTALLED`] or nothing.
+    /// The line to print after problems, such as "nothing was changed". It may be empty.
     #[serde(skip)]
-    pub outcome: &'static str,
+    pub failure_note: &'static str,
     /// Writing the configurations is one step of a command that also changes plugins.
     #[serde(skip)]
     pub is_one_step: bool,
@@ -64,6 +65,7 @@ pub struct DiffOutput {
 }
 
 impl DiffOutput {
+    /// `files` is `None` for a command without files, such as `kctl config set`.
     pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
         let masked_values = match files {
             Some(files) if files.show_env_values => EnvValues::default(),
@@ -92,7 +94,7 @@ impl DiffOutput {
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
             is_one_step: files.is_some_and(|files| files.is_one_step),
-            outcome: files.map_or(UNCHANGED, |files| files.outcome),
+            failure_note: files.map_or(UNCHANGED, |files| files.failure_note),
             masked_values,
             ..Self::default()
         }
@@ -157,26 +159,26 @@ impl ProblemOutput {
     /// the request: `index` has the problem, and `other` is a second one that is involved.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
         let code = Code::parse(&problem.code);
-        let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
-            && files
-                .zip(problem.index)
-                .is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
+        let mut awaits_deck = false;
+        let mut place = None;
+        if let (Some(files), Some(index)) = (files, problem.index) {
+            // The configuration refers to a route, say, that is in the files but not yet in Kong.
+            awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
+                && files.defines_target_of(index, &problem.path);
+            place = files.find_position(index, &problem.path);
+        }
+        let place = place.unwrap_or(FilePosition {
+            path: problem.path,
+            ..FilePosition::default()
+        });
+
         let mut message = problem.message;
         let whole_entry = "";
-        if let Some(other) = problem
-            .other
-            .and_then(|index| files?.find_position(index, whole_entry))
+        if let (Some(files), Some(other_index)) = (files, problem.other)
+            && let Some(other) = files.find_position(other_index, whole_entry)
         {
             message += &format!("; see {}:{}", other.file, other.line);
         }
-        let place = problem
-            .index
-            .and_then(|index| files?.find_position(index, &problem.path))
-            .unwrap_or(FilePosition {
-                file: String::new(),
-                line: 0,
-                path: problem.path,
-            });
         let hint = if awaits_deck {
             "The files define it, but kctl writes only plugins: run decK first."
         } else {

@@ -23,15 +23,17 @@ use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::fail::Outcome;
 use crate::file;
 
-/// The format of a plan that changes only configurations, in Kong as it is.
+/// The format of a plan that changes only configurations. It was compared with the present Kong.
 const COMPARISON_FORMAT: u32 = 1;
-/// The format of a plan that lists plugins or waits for decK. An older kctl must reject it.
+/// The format of a plan that also lists plugins, or needs decK to create routes or services first.
+/// It has its own number so that an older kctl rejects it.
 const FORECAST_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedPlan {
     /// Version of the file's format.
     kctl_plan: u32,
+    /// Identifies the state of Kong that was compared.
     pub fingerprint: String,
     pub request: ConfigsRequest,
     /// The values to mask. They are saved because the variables may not be set for `apply`.
@@ -41,7 +43,8 @@ pub struct SavedPlan {
     plugins: SavedPlugins,
     #[serde(default)]
     pub changes: Vec<ConfigChange>,
-    /// See [`Plan::deferred`].
+    /// The plugins that `changes` leaves out, because their schemas are known only after the
+    /// install.
     #[serde(default)]
     pub deferred: BTreeSet<String>,
 }
@@ -120,22 +123,22 @@ impl SavedPlan {
     /// `CONFIG_PLAN_OUTDATED`, `CONFIG_PLAN_INVALID`.
     pub fn restore(&self, changes: &mut PluginChanges) -> Result<(), Fault> {
         let saved = &self.plugins;
-        for (plugin, digest) in &saved.installed {
-            let current = find_digest(changes, plugin);
+        for (plugin, digest_when_planned) in &saved.installed {
+            let digest_now = find_digest(changes, plugin);
             let release = saved
                 .installs
                 .iter()
                 .find(|release| release.plugin == *plugin);
             let is_removal = saved.removals.contains(plugin);
-            // An earlier, interrupted `apply` of this plan may have done it.
+            // An earlier, interrupted `apply` of this plan may have installed or removed it.
             let is_done = match release {
-                Some(release) => current.as_ref() == Some(&release.digest),
-                None => is_removal && current.is_none(),
+                Some(release) => digest_now.as_ref() == Some(&release.digest),
+                None => is_removal && digest_now.is_none(),
             };
             if is_done {
                 continue;
             }
-            if current != *digest {
+            if digest_now != *digest_when_planned {
                 return Err(outdated(&format!("the release of {plugin}")));
             }
             if let Some(release) = release {

@@ -80,16 +80,12 @@ fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Tab
 fn table(views: &[ConfigView]) -> Table {
     let row = |view: &ConfigView| {
         let config = view.config.clone().unwrap_or_default();
+        let is_enabled = config.enabled.unwrap_or(true);
         vec![
             config.plugin.clone(),
             describe_scope(&config),
             config.instance_name,
-            if config.enabled == Some(false) {
-                "no"
-            } else {
-                "yes"
-            }
-            .into(),
+            if is_enabled { "yes" } else { "no" }.into(),
             if view.managed { "kctl" } else { "others" }.into(),
             if view.state.is_empty() {
                 "-".into()
@@ -181,19 +177,7 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
 
     let secrets = Secrets::from_flag(args.with_secrets);
     let mut views = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
-    views.retain(|view| {
-        let config = view.config.clone().unwrap_or_default();
-        let is_in_scope = if args.effective {
-            view.effective.is_some()
-        } else {
-            matches_scope(&config, &args.scope)
-        };
-        is_in_scope
-            && args
-                .name
-                .as_ref()
-                .is_none_or(|word| has_name(&config, word))
-    });
+    views.retain(|view| is_selected(view, &args));
 
     if views.is_empty()
         && let Some(word) = &args.name
@@ -211,6 +195,22 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
             .print_text(&ctx.printer.render_table(&effective_table(&views)));
     }
     ctx.printer.print_text(&to_deck_file(&views))
+}
+
+/// Whether a configuration has the name and the scope that `kctl config get` asks for.
+fn is_selected(view: &ConfigView, args: &ConfigGetArgs) -> bool {
+    let config = view.config.clone().unwrap_or_default();
+    if let Some(word) = &args.name
+        && !has_name(&config, word)
+    {
+        return false;
+    }
+    if args.effective {
+        // It applies to the scope, even if a more specific configuration wins.
+        view.effective.is_some()
+    } else {
+        matches_scope(&config, &args.scope)
+    }
 }
 
 /// The configurations as a decK file.

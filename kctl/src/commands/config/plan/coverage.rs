@@ -1,7 +1,7 @@
 //! Decides whether a person has reviewed every change that is due now.
 //!
-//! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted `apply`
-//! has made some already.
+//! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted
+//! `apply` has made some already.
 
 use std::collections::BTreeMap;
 
@@ -32,12 +32,14 @@ pub fn covers<'a>(
     })
 }
 
-/// Ids do not serve, because they follow from those of routes that did not exist at the review.
+/// The key that matches a change with a reviewed one. The configuration's id is no use here: it is
+/// derived from the id of its route, which may not have existed at the review.
 fn identify(change: &ConfigChange) -> [&str; 3] {
     [&change.action, &change.plugin, &change.scope]
 }
 
-/// A field that returns with a release brings its former value back, which the files then reset.
+/// Whether an install has changed this field in the schema. If a release adds a field again that an
+/// earlier one had, Kong shows its old value. The files reset that, which no review could foresee.
 fn follows_from_release(installed: &[Install], plugin: &str, field: &ConfigFieldChange) -> bool {
     installed
         .iter()

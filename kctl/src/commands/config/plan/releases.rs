@@ -13,6 +13,7 @@ use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{ChangedFile, Install, Removal};
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::diff;
+use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::commands::plugin::install::request_dry_run;
 use crate::commands::plugin::{catalogue, release};
 use crate::fail::Outcome;
@@ -49,24 +50,7 @@ pub async fn plan_installs(
         .chunks(MAX_BATCH)
         .zip(installs.chunks_mut(MAX_BATCH))
     {
-        match request_dry_run(ctx, plugins, &changes.fresh_options()).await {
-            Ok(answers) => {
-                for (answer, install) in answers.into_iter().zip(installs) {
-                    warnings.extend(answer.warnings);
-                    // Files that the cluster knows keep the version of their first upload.
-                    if let Some(operation) = answer.operation {
-                        install.to = operation.version;
-                    }
-                }
-            }
-            Err(fault) if fault.code == Code::VERSION_CONFLICT => {
-                return Err(fault.hint(RAISE_VERSION).into());
-            }
-            Err(fault) => {
-                warnings.push(downgrade_to_warning(fault, timing)?);
-                ensure_versions_are_free(ctx, installs).await?;
-            }
-        }
+        check_in_dry_run(ctx, plugins, installs, changes, timing, warnings).await?;
     }
     if installs.len() > MAX_BATCH {
         warnings.push(format!(
@@ -76,7 +60,38 @@ pub async fn plan_installs(
     Ok(installs)
 }
 
-/// The part of the leader's checks that needs no dry run.
+/// Lets the leader check one batch. `installs` describes the `plugins`, in the same order.
+async fn check_in_dry_run(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    installs: &mut [Install],
+    changes: &PluginChanges,
+    timing: Timing,
+    warnings: &mut Vec<String>,
+) -> Outcome {
+    match request_dry_run(ctx, plugins, &changes.fresh_options()).await {
+        Ok(answers) => {
+            for (answer, install) in answers.into_iter().zip(installs) {
+                warnings.extend(answer.warnings);
+                // If the same files were uploaded before, the leader keeps that version.
+                if let Some(operation) = answer.operation {
+                    install.to = operation.version;
+                }
+            }
+        }
+        Err(fault) if fault.code == Code::VERSION_CONFLICT => {
+            return Err(fault.hint(RAISE_VERSION).into());
+        }
+        Err(fault) => {
+            warnings.push(downgrade_to_warning(fault, timing)?);
+            ensure_versions_are_free(ctx, installs).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the cluster has other files under one of the versions. The leader checks this in a dry
+/// run, so kctl does it only if the dry run was not possible.
 async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) -> Outcome {
     for install in installs {
         let stored = catalogue::find_version(ctx, &install.plugin, &install.to).await;
@@ -87,9 +102,11 @@ async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) ->
     Ok(())
 }
 
-/// Turns a rejection into a warning, if another user at a later time may not meet it.
+/// Turns a rejected dry run into a warning if the real run may still succeed: a plan for later may
+/// be applied by a user with a higher role, or once the plugin is no longer busy.
 fn downgrade_to_warning(fault: Fault, timing: Timing) -> Result<String, Fault> {
-    if timing == Timing::Now || !matches!(fault.code, Code::ROLE_TOO_LOW | Code::PLUGIN_BUSY) {
+    let may_pass_later = matches!(fault.code, Code::ROLE_TOO_LOW | Code::PLUGIN_BUSY);
+    if timing == Timing::Now || !may_pass_later {
         return Err(fault);
     }
     Ok(format!(
@@ -122,31 +139,35 @@ async fn describe_install(
     }
 
     match release::download(&ctx.client, &current.digest, &current.version).await {
-        Ok(former) => {
-            let diff = diff::compare(&former.into(), &package.clone().into())?;
-            let files = diff.files.into_iter().map(|file| ChangedFile {
-                path: file.path,
-                change: file.change,
-            });
-            install.files = files.collect();
-            install.fields = diff.fields;
-            if let (Some(old), Some(new)) = (diff.old.priority, diff.new.priority)
-                && old != new
-            {
-                install.priority = Some([old, new]);
-            }
-        }
+        Ok(former) => add_differences(&mut install, former, package)?,
         Err(fault) => warnings.push(format!(
             "cannot show how {} changes: {}",
             install.plugin, fault.message
         )),
     }
-    // An install is planned only for other files, and these need another version. The check comes
-    // last, so that the error can name a changed file.
+    // The files differ from the installed ones, or there would be no install. So the version must
+    // differ too. This check comes last, so that the error can name a changed file.
     if install.from == install.to {
         return Err(version_conflict(&install).into());
     }
     Ok(install)
+}
+
+/// Records the files, the schema fields and the priority that differ from the `former` release.
+fn add_differences(install: &mut Install, former: Package, package: &Package) -> Outcome {
+    let diff = diff::compare(&former.into(), &package.clone().into())?;
+    let files = diff.files.into_iter().map(|file| ChangedFile {
+        path: file.path,
+        change: file.change,
+    });
+    install.files = files.collect();
+    install.fields = diff.fields;
+    if let (Some(old), Some(new)) = (diff.old.priority, diff.new.priority)
+        && old != new
+    {
+        install.priority = Some([old, new]);
+    }
+    Ok(())
 }
 
 fn version_conflict(install: &Install) -> Fault {
@@ -205,7 +226,8 @@ fn count_configurations(preview: &RemovePreview) -> Option<usize> {
     is_complete.then_some(ids.len())
 }
 
-/// A removal with the options of the installs, as far as a removal has them.
+/// Builds a removal with the target and rollout policy of the installs. It leaves out `--probe`,
+/// `--accept` and `--on-failure`.
 pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
     let install = changes.fresh_options().request;
     RemoveRequest {

@@ -1,25 +1,21 @@
-//! Checks values against the schemas of releases that Kong does not have yet.
+//! Reads the schemas of releases that Kong does not have yet, and checks values against them.
 //!
-//! A release meets two sets of values. It is loaded with those that Kong has now, which it
-//! *inherits*, and gets those of the files afterwards. It must accept both.
+//! A release must accept two sets of values. It is loaded with those that Kong has now, which it
+//! *inherits*. It gets those of the files afterwards.
 //!
-//! An inherited configuration is *requested* if the files replace or delete it. Its *dropped* values
-//! have no field in the new release. A plugin is *deferred* if only Kong can load its
-//! schema; its values are then checked after the install. The linter imitates some of Kong's rules,
-//! and an objection is *certain* only if no imitation had a part in it.
+//! A plugin is *deferred* if the linter cannot load its schema. Kong then checks its values after
+//! the install.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod findings;
+mod new_schema;
+
+use std::collections::BTreeMap;
 
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::secret::{Secrets, contains_mask, is_masked};
-use kctl_lint::{Objection, SchemaReading, UnknownSchema, ValueVerdict};
+use kctl_kong_config::secret::Secrets;
+use kctl_lint::{SchemaReading, UnknownSchema};
 use kctl_package::{KnownKong, LoadedPackage};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{
-    ComingSchema, ConfigComparison, ConfigProblem, ConfigsRequest, InheritedConfig,
-};
-use serde_json::{Value, json};
+use kctl_shared::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
 
 use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{DroppedValue, Install};
@@ -27,34 +23,19 @@ use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::InstallOptions;
 use crate::commands::plugin::install::check::find_kongs_to_lint_for;
 use crate::fail::Outcome;
+pub use findings::Findings;
+use new_schema::NewSchema;
 
 /// The schemas that the installs change, by plugin. Kong's own validator covers all others.
 #[derive(Default)]
 pub struct Schemas {
     known: BTreeMap<String, NewSchema>,
-    /// Why each of the others is unknown.
+    /// For each deferred plugin, the reason why its schema is unknown.
     deferred: BTreeMap<String, String>,
 }
 
-struct NewSchema {
-    loaded: LoadedPackage,
-    kong: KnownKong,
-    json: Value,
-    /// What to mask in the messages of its validators.
-    secrets: Secrets,
-    /// The fields whose rules only Kong has.
-    simulated: Vec<String>,
-}
-
-#[derive(Default)]
-pub struct Findings {
-    problems: Vec<ConfigProblem>,
-    pub warnings: Vec<String>,
-    /// The plugins whose releases reject values that the request replaces.
-    pub with_outdated_values: BTreeSet<String>,
-}
-
 impl Schemas {
+    /// `installs` describes the plugins of `changes.installs`, in the same order.
     pub async fn read(
         ctx: &CommandContext,
         changes: &PluginChanges,
@@ -78,35 +59,33 @@ impl Schemas {
             } else {
                 kctl_lint::read_schema(&loaded, &kong)?
             };
-            let name = install.plugin.clone();
-            let schema_files = match &reading {
-                SchemaReading::Known(read) => &read.files,
-                SchemaReading::Unknown(unknown) => &unknown.files,
-            };
             let keeps_schema =
-                plugin.package.runtime().is_lua() && changes_none_of(install, schema_files);
-            if keeps_schema {
-                continue;
-            }
-            match reading {
-                SchemaReading::Known(read) => {
-                    let schema = NewSchema {
-                        loaded,
-                        kong: kong.clone(),
-                        secrets: Secrets::new(Schema::parse(&read.schema).ok().as_ref()),
-                        json: read.schema,
-                        simulated: read.simulated,
-                    };
-                    schemas.known.insert(name, schema);
-                }
-                SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
-                    schemas
-                        .deferred
-                        .insert(name, format!("its schema is unknown: {reason}"));
-                }
+                plugin.package.runtime().is_lua() && keeps_schema_files(install, &reading);
+            if !keeps_schema {
+                schemas.insert(install.plugin.clone(), reading, loaded, &kong);
             }
         }
         Ok(schemas)
+    }
+
+    fn insert(&mut self, name: String, reading: SchemaReading, loaded: LoadedPackage, kong: &KnownKong) {
+        match reading {
+            SchemaReading::Known(read) => {
+                let schema = NewSchema {
+                    loaded,
+                    kong: kong.clone(),
+                    secrets: Secrets::new(Schema::parse(&read.schema).ok().as_ref()),
+                    json: read.schema,
+                    simulated: read.simulated,
+                };
+                self.known.insert(name, schema);
+            }
+            SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
+                self
+                    .deferred
+                    .insert(name, format!("its schema is unknown: {reason}"));
+            }
+        }
     }
 
     pub fn defer_all(&mut self, why: &str) {
@@ -115,6 +94,7 @@ impl Schemas {
             .extend(known.into_keys().map(|plugin| (plugin, why.to_owned())));
     }
 
+    /// Treats every field of these plugins as secret, so that no message quotes a value.
     pub fn mask_all_values_of(&mut self, plugins: &[String]) {
         for plugin in plugins {
             if let Some(schema) = self.known.get_mut(plugin) {
@@ -137,8 +117,10 @@ impl Schemas {
             .collect()
     }
 
-    /// Checks both sets of values for each install. Also lists the dropped values in `installs`,
-    /// and permits in `options` those drops that the files ask for.
+    /// Checks both sets of values for each install.
+    ///
+    /// A release *drops* the inherited values that it has no field for. This also lists those in
+    /// `installs`, and permits the drop in `options`. An unwanted drop is among the findings.
     pub fn validate(
         &self,
         ctx: &CommandContext,
@@ -148,28 +130,14 @@ impl Schemas {
         options: &mut InstallOptions,
     ) -> Outcome<Findings> {
         let mut findings = Findings::default();
-        for (plugin, why) in &self.deferred {
-            findings.warnings.push(format!(
-                "the values of {plugin} are checked only after its install, because {why}"
-            ));
-            let is_upgrade = installs
-                .iter()
-                .any(|install| install.plugin == *plugin && !install.from.is_empty());
-            if request.prune && is_upgrade {
-                findings.warnings.push(format!(
-                    "the configurations of {plugin} that --prune deletes are not listed"
-                ));
-            }
-        }
+        self.warn_of_deferred(request, installs, &mut findings);
         for install in installs {
             let Some(schema) = self.known.get(&install.plugin) else {
                 continue;
             };
-            // With `values_first`, the requested values are replaced before the release sees them.
             let inherited: Vec<_> = inherited
                 .iter()
-                .filter(|config| config.plugin == install.plugin)
-                .filter(|config| !(install.values_first && config.requested))
+                .filter(|config| is_inherited_by(config, install))
                 .collect();
             findings.check_requested(schema, request, install)?;
             findings.check_inherited(ctx, schema, &inherited, install, options)?;
@@ -184,10 +152,41 @@ impl Schemas {
         }
         Ok(findings)
     }
+
+    fn warn_of_deferred(&self, request: &ConfigsRequest, installs: &[Install], findings: &mut Findings) {
+        for (plugin, why) in &self.deferred {
+            findings.warnings.push(format!(
+                "the values of {plugin} are checked only after its install, because {why}"
+            ));
+            let is_upgrade = installs
+                .iter()
+                .any(|install| install.plugin == *plugin && !install.from.is_empty());
+            if request.prune && is_upgrade {
+                findings.warnings.push(format!(
+                    "the configurations of {plugin} that --prune deletes are not listed"
+                ));
+            }
+        }
+    }
 }
 
-/// Whether the install is an upgrade that leaves these files as they are.
-fn changes_none_of(install: &Install, files: &[String]) -> bool {
+/// Whether the new release will be loaded with this configuration as Kong has it now.
+fn is_inherited_by(config: &InheritedConfig, install: &Install) -> bool {
+    if config.plugin != install.plugin {
+        return false;
+    }
+    // `requested` means that the files replace or delete the configuration. With `values_first`,
+    // kctl does that before the install.
+    let is_replaced_before_install = config.requested && install.values_first;
+    !is_replaced_before_install
+}
+
+/// Whether the install is an upgrade that changes none of the files that the schema loads.
+fn keeps_schema_files(install: &Install, reading: &SchemaReading) -> bool {
+    let files = match reading {
+        SchemaReading::Known(schema) => &schema.files,
+        SchemaReading::Unknown(schema) => &schema.files,
+    };
     // An empty list proves nothing: for example, a first install lists no changed files.
     let is_change_known = !files.is_empty() && !install.files.is_empty();
     is_change_known && install.files.iter().all(|file| !files.contains(&file.path))
@@ -199,205 +198,4 @@ fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> 
         path: field.path.clone(),
         old: field.old.clone(),
     })
-}
-
-/// A plugin entity with only what a plugin's schema validates.
-fn build_body(config: &str, protocols: &[String]) -> Value {
-    let mut body = json!({"config": serde_json::from_str(config).unwrap_or_else(|_| json!({}))});
-    if !protocols.is_empty() {
-        body["protocols"] = protocols.into();
-    }
-    body
-}
-
-fn find_value<'a>(body: &'a Value, path: &str) -> Option<&'a Value> {
-    body.pointer(&format!("/{}", path.replace('.', "/")))
-}
-
-impl NewSchema {
-    /// Returns a verdict for each body. Equal ones are validated once.
-    fn judge(&self, bodies: &[Value]) -> Outcome<Vec<ValueVerdict>> {
-        let texts: Vec<String> = bodies.iter().map(Value::to_string).collect();
-        let distinct = Vec::from_iter(BTreeSet::from_iter(texts.clone()));
-        let verdicts = kctl_lint::validate_values(&self.loaded, &self.kong, &distinct)?;
-        let by_text: BTreeMap<_, _> = distinct.iter().zip(verdicts).collect();
-        Ok(bodies
-            .iter()
-            .zip(&texts)
-            .map(|(body, text)| {
-                self.account_for_secrets(body, by_text.get(text).cloned().unwrap_or_default())
-            })
-            .collect())
-    }
-
-    fn account_for_secrets(&self, body: &Value, mut verdict: ValueVerdict) -> ValueVerdict {
-        // A mask stands for a value that only Kong has.
-        verdict
-            .objections
-            .retain(|objection| !find_value(body, &objection.path).is_some_and(is_masked));
-        for objection in &mut verdict.objections {
-            verdict.is_certain &= !find_value(body, &objection.path).is_some_and(contains_mask);
-            objection.message = self.secrets.scrub(body, &objection.message);
-        }
-        verdict
-    }
-}
-
-impl Findings {
-    /// Leaves out the entries for which the comparison has a problem already, with better advice.
-    pub fn add_problems_to(&self, comparison: &mut ConfigComparison) {
-        let faulty: BTreeSet<_> = comparison
-            .problems
-            .iter()
-            .map(|problem| problem.index)
-            .collect();
-        for problem in &self.problems {
-            let is_superseded = match problem.index {
-                Some(_) => faulty.contains(&problem.index),
-                // It is about inherited values. A faulty entry is matched with nothing in Kong, so
-                // it is unknown which of those the files replace.
-                None => !faulty.is_empty(),
-            };
-            if !is_superseded {
-                comparison.problems.push(problem.clone());
-            }
-        }
-    }
-
-    fn check_requested(
-        &mut self,
-        schema: &NewSchema,
-        request: &ConfigsRequest,
-        install: &Install,
-    ) -> Outcome {
-        let Install { plugin, to, .. } = install;
-        let configs: Vec<_> = (0..)
-            .zip(&request.configs)
-            .filter(|(_, config)| config.plugin == *plugin)
-            .collect();
-        if !configs.is_empty() && !schema.simulated.is_empty() {
-            self.warnings.push(format!(
-                "only Kong can check {} of {plugin} {to}, after the install",
-                join_names(&schema.simulated)
-            ));
-        }
-
-        let bodies: Vec<_> = configs
-            .iter()
-            .map(|(_, config)| build_body(&config.config, &config.protocols))
-            .collect();
-        let mut doubts = BTreeSet::new();
-        for ((index, _), verdict) in configs.into_iter().zip(schema.judge(&bodies)?) {
-            if !verdict.is_certain && verdict.objections.is_empty() {
-                doubts.insert(format!(
-                    "a validator of {plugin} {to} needs Kong, and runs only after the install"
-                ));
-            }
-            for Objection { path, message } in &verdict.objections {
-                if verdict.is_certain {
-                    self.problems.push(ConfigProblem {
-                        code: Code::CONFIG_REJECTED.into(),
-                        message: message.clone(),
-                        index: Some(index),
-                        path: path.clone(),
-                        other: None,
-                    });
-                } else {
-                    doubts.insert(format!(
-                        "{plugin} {to} may reject {path} after the install: {message}"
-                    ));
-                }
-            }
-        }
-        self.warnings.extend(doubts);
-        Ok(())
-    }
-
-    fn check_inherited(
-        &mut self,
-        ctx: &CommandContext,
-        schema: &NewSchema,
-        inherited: &[&InheritedConfig],
-        install: &Install,
-        options: &InstallOptions,
-    ) -> Outcome {
-        let bodies: Vec<_> = inherited
-            .iter()
-            .map(|config| build_body(&config.config, &[]))
-            .collect();
-        let mut scopes_by_reason: BTreeMap<Rejection, Vec<&str>> = BTreeMap::new();
-        for ((config, body), verdict) in inherited.iter().zip(&bodies).zip(schema.judge(&bodies)?) {
-            let is_surely_rejected = verdict.is_certain && !verdict.objections.is_empty();
-            if is_surely_rejected && config.requested {
-                self.with_outdated_values.insert(install.plugin.clone());
-            }
-            for rejection in list_rejections(install, config, body, &verdict) {
-                scopes_by_reason
-                    .entry(rejection)
-                    .or_default()
-                    .push(&config.scope);
-            }
-        }
-
-        for (Rejection { reason, is_certain }, scopes) in scopes_by_reason {
-            // No field of the JSON lists the scopes, so its message has them all.
-            let scopes = if ctx.printer.is_table() {
-                join_names(&scopes)
-            } else {
-                scopes.join(", ")
-            };
-            let verb = if is_certain { "rejects" } else { "may reject" };
-            let message = format!(
-                "{} {} starts with the values that Kong has now, and {verb} those of \
-                 {scopes}: {reason}",
-                install.plugin, install.to
-            );
-            if is_certain && !options.request.force_config {
-                self.problems.push(ConfigProblem {
-                    code: Code::CONFIG_BREAKS.into(),
-                    message,
-                    ..ConfigProblem::default()
-                });
-            } else {
-                self.warnings.push(message);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Why a release does not accept an inherited configuration.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rejection {
-    reason: String,
-    is_certain: bool,
-}
-
-fn list_rejections(
-    install: &Install,
-    config: &InheritedConfig,
-    body: &Value,
-    verdict: &ValueVerdict,
-) -> Vec<Rejection> {
-    let mut rejections = Vec::new();
-    for Objection { path, message } in &verdict.objections {
-        // Kong may have kept a former release's value, which it does not show now.
-        let may_lack_value =
-            find_value(body, path).is_none_or(|value| value.is_null() || value.is_object());
-        let may_be_hidden = install.is_downgrade() && may_lack_value;
-        rejections.push(Rejection {
-            reason: format!("{path}: {message}"),
-            is_certain: verdict.is_certain && !may_be_hidden,
-        });
-    }
-
-    // Values may vanish only if the user asks for it, through the files or by going back.
-    let may_drop_values = config.requested || install.is_downgrade();
-    if !may_drop_values {
-        rejections.extend(config.dropped.iter().map(|field| Rejection {
-            reason: format!("{}: unknown field", field.path),
-            is_certain: true,
-        }));
-    }
-    rejections
 }

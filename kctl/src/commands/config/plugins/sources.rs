@@ -1,8 +1,9 @@
-//! Sorts the entries of `_kctl.plugins` into requests, which are then resolved as by
-//! `kctl plugin install`. Plugins may share libraries, so as many entries as possible share one.
+//! Sorts the plugins that decK files list in `_kctl.plugins` into batches. Each batch is one
+//! request to fetch sources, as `kctl plugin install` makes it. Plugins may share libraries, so as
+//! many entries as possible go into the same batch.
 //!
-//! A source is a path, a URL or a *rock* (a LuaRocks package). A *bundle* is an archive of rocks,
-//! and must be the first source of its request.
+//! A source is a path, a URL or a *rock* (a LuaRocks package). A file or URL may turn out to be a
+//! *bundle*, an archive of rocks. That must be the first source of its request, so it cannot share.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,7 +36,7 @@ impl<'a> EntryBatch<'a> {
     }
 
     /// Adds an entry whose plugin comes from `reference`. It inherits `--as` and `--priority` from
-    /// the `installed` release, because a file has no words for them.
+    /// the `installed` release, because an entry has no fields for these options.
     pub fn add(
         &mut self,
         entry: &'a PluginRequirement,
@@ -43,16 +44,17 @@ impl<'a> EntryBatch<'a> {
         installed: Option<&Package>,
     ) {
         let Changes { original, priority } = installed.map(Changes::of).unwrap_or_default();
-        let name = match &reference {
-            // The entry names the rock. The plugin inside it may have another name.
+        let is_renamed = original.is_some();
+        let name_in_source = match &reference {
+            // After `--as`, the entry has the new name, and the source still has the original one.
+            _ if is_renamed => original,
+            // The entry names the rock. The plugin inside it may have any name.
             Reference::Rock(rock) if rock.name == entry.name => None,
             _ => Some(entry.name.clone()),
         };
-        // `original` is set if the plugin was renamed with `--as`. The source then has it under
-        // that name, and the entry has the new one.
         let choice = PluginChoice {
-            instance: original.is_some().then(|| entry.name.clone()),
-            name: original.or(name),
+            name: name_in_source,
+            instance: is_renamed.then(|| entry.name.clone()),
             priority,
             as_version: None,
         };
@@ -126,8 +128,8 @@ impl<'a> Batches<'a> {
                     || path
                         .extension()
                         .is_some_and(|e| e == "rock" || e == "rockspec");
-                // A request that names a rock downloads the dependencies of all its sources. Those
-                // of a local plugin may only come from servers that the user chose.
+                // With a rock in the batch, kctl would download this local plugin's dependencies
+                // too. That is allowed only from servers that the user has chosen.
                 Ok(is_directory_or_rock && Servers::open(servers, &Terminal)?.is_chosen_by_user())
             }
             Reference::Url(_) => Ok(false),

@@ -16,9 +16,7 @@ impl DiffOutput {
     pub fn render(&self) -> String {
         let details = self.list_details();
         if !self.problems.is_empty() {
-            // Instead of a summary, `outcome` says whether anything was changed before the
-            // problems.
-            return fold(&join_lines(&details)) + self.outcome;
+            return fold(&join_lines(&details)) + self.failure_note;
         }
         self.render_with_summary(details)
     }
@@ -26,17 +24,13 @@ impl DiffOutput {
     /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
     /// every removal, downgrade, dropped value and changed priority.
     pub fn render_briefly(&self) -> String {
-        let (usual, notable): (Vec<_>, Vec<_>) = self.installs.iter().partition(|install| {
-            install.dropped.is_empty()
-                && install.priority.is_none()
-                && !install.values_first
-                && !install.is_downgrade()
-        });
+        let (notable, usual): (Vec<_>, Vec<_>) =
+            self.installs.iter().partition(|install| is_notable(install));
         let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
         lines.extend(list_examples(&usual, describe_install, "to install"));
-        for (action, changes) in
-            group_by_key(self.changes.iter().map(|change| (&change.action, change)))
-        {
+        let changes_by_action =
+            group_by_key(self.changes.iter().map(|change| (&change.action, change)));
+        for (action, changes) in changes_by_action {
             lines.extend(list_examples(
                 &changes,
                 describe_change,
@@ -56,16 +50,7 @@ impl DiffOutput {
     /// The problems, or else the changes in the order in which they are made.
     pub(super) fn list_details(&self) -> Vec<String> {
         if !self.problems.is_empty() {
-            return group_by_key(
-                self.problems
-                    .iter()
-                    .map(|problem| (&problem.message, problem)),
-            )
-            .iter()
-            .flat_map(|(_, alike)| {
-                list_examples(alike, describe_problem, "like it; -o json lists them")
-            })
-            .collect();
+            return self.list_problems();
         }
         let mut lines: Vec<String> = self.installs.iter().flat_map(describe_install).collect();
         lines.extend(
@@ -78,12 +63,24 @@ impl DiffOutput {
         lines
     }
 
-    /// For example `1 plugin to install, 2 to create; 5 as in Kong`. It has no text of users.
+    /// Of many problems with the same message, this lists only the first few.
+    fn list_problems(&self) -> Vec<String> {
+        let problems_by_message =
+            group_by_key(self.problems.iter().map(|problem| (&problem.message, problem)));
+        let mut lines = Vec::new();
+        for (_message, problems) in problems_by_message {
+            lines.extend(list_examples(&problems, describe_problem, "like it; -o json lists them"));
+        }
+        lines
+    }
+
+    /// For example `1 plugin to install. Configurations: 2 to create; 5 as in Kong`. The line has
+    /// no names or values from the files, so Markdown can use it without escaping.
     pub(super) fn summarize(&self) -> String {
         let plugins = self.count_plugin_changes().join(", ");
         let configs = self.count_config_changes().join(", ");
         let unchanged = format!("{} as in Kong", self.unchanged);
-        // As one step of a command that also changes plugins, the line must name its subject.
+        // If other steps of the command report on plugins, say what these counts are about.
         let title = if self.is_one_step {
             "Configurations: "
         } else {
@@ -123,7 +120,8 @@ impl DiffOutput {
         counts
     }
 
-    /// What the plan leaves open, or to others.
+    /// The lines below the summary: what kctl cannot compare yet, does not remove, or leaves to
+    /// decK.
     pub(super) fn list_notes(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if self.after_installs > 0 {
@@ -157,6 +155,14 @@ impl DiffOutput {
             )
         })
     }
+}
+
+/// Whether even a brief plan must show this install in full.
+fn is_notable(install: &Install) -> bool {
+    let drops_values = !install.dropped.is_empty();
+    let changes_priority = install.priority.is_some();
+    let rejects_present_values = install.values_first;
+    drops_values || changes_priority || rejects_present_values || install.is_downgrade()
 }
 
 /// Replaces control characters, so that a name or value can neither forge a line nor steer a

@@ -1,0 +1,133 @@
+//! Carries out a plan of `kctl apply`: installs releases, writes configurations, and removes
+//! plugins. In that order, a plugin that replaces another works before the other goes.
+
+use kctl_core::state::batch::MAX_BATCH;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::RemoveBatchRequest;
+
+use super::configs::{has_only_plugins, print_no_changes, write_configs, write_planned_configs};
+use crate::cli::{ApplyArgs, FlowArgs, ProgressStyle, TargetArgs};
+use crate::command_context::CommandContext;
+use crate::commands::config::change::confirm;
+use crate::commands::config::files::Files;
+use crate::commands::config::plan::Plan;
+use crate::commands::config::plan::releases::build_removal;
+use crate::commands::config::plugins::PluginChanges;
+use crate::commands::config::problem::ONLY_INSTALLED;
+use crate::commands::config::report::DiffOutput;
+use crate::commands::plugin::change::choose_request_id;
+use crate::commands::plugin::{install, remove};
+use crate::fail::Outcome;
+use crate::progress::show_warnings;
+
+pub(super) async fn execute(
+    ctx: &CommandContext,
+    mut files: Files,
+    mut changes: PluginChanges,
+    plan: Plan,
+    args: &ApplyArgs,
+) -> Outcome {
+    let report = &plan.report;
+    show_warnings(args.flow.progress, &report.warnings);
+    if args.flow.dry_run || !report.problems.is_empty() {
+        // Printing a report with problems fails the command.
+        return report.print(ctx);
+    }
+    ensure_can_finish(&changes, &plan, &args.flow)?;
+    show_and_confirm(report, &args.flow)?;
+
+    // A release that rejects Kong's present values needs the new ones before its install.
+    if let Some(first_values) = &plan.first_values {
+        write_configs(ctx, first_values, &changes.options.flow, args, None).await?;
+    }
+    install_releases(ctx, &mut changes).await?;
+
+    // Tell the report on the configurations that this command also changes plugins.
+    files.is_one_step = true;
+    if !changes.installs.is_empty() {
+        files.failure_note = ONLY_INSTALLED;
+    }
+    if !has_only_plugins(&files) {
+        write_planned_configs(ctx, files, &changes.removals, &plan, args).await?;
+    } else if changes.is_empty() || !ctx.printer.is_table() {
+        // Scripts always get a report on the configurations. People get an empty one only if no
+        // other step prints a result.
+        print_no_changes(ctx, &files)?;
+    }
+    remove_plugins(ctx, &changes, args).await
+}
+
+/// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
+fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
+    let _valid_id = choose_request_id(&flow.request_id)?;
+    let has_uncompared_configs = plan.report.after_installs > 0;
+    let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
+    if plan.is_read_only && writes_configs {
+        let group = &changes.options.request.group;
+        let message = format!(
+            "the nodes of group {group} have no database, and kctl may not write their configuration"
+        );
+        let hint = format!(
+            "leave the configurations out, or let kctl edit their files: kctl group set {group} --own-config"
+        );
+        return Err(Fault::new(Code::CONFIG_UNSUPPORTED, message)
+            .hint(hint)
+            .into());
+    }
+    changes
+        .lock
+        .as_ref()
+        .map_or(Ok(()), |lock| lock.ensure_writable())
+}
+
+fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+    confirm(report, flow)?;
+    // With --yes, `confirm` prints nothing. People should still see the plan.
+    let is_progress_for_people =
+        matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
+    if flow.yes && is_progress_for_people {
+        eprint!("{}", report.render_briefly());
+    }
+    Ok(())
+}
+
+/// Also saves the file of `--lock`, which records the chosen rocks.
+async fn install_releases(ctx: &CommandContext, changes: &mut PluginChanges) -> Outcome {
+    let mut lock = changes.lock.take();
+    for plugins in changes.installs.chunks(MAX_BATCH) {
+        // The first rollout takes the lock and saves it.
+        install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
+    }
+    // Without an install, nothing has saved the lock yet.
+    if let Some(lock) = lock {
+        lock.save()?;
+    }
+    Ok(())
+}
+
+async fn remove_plugins(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    args: &ApplyArgs,
+) -> Outcome {
+    let group = &changes.options.request.group;
+    let target = TargetArgs {
+        all_nodes: true,
+        local: false,
+        nodes: Vec::new(),
+        group: (group != "default").then(|| group.clone()),
+    };
+    for names in changes.removals.chunks(MAX_BATCH) {
+        let request = RemoveBatchRequest {
+            request_id: choose_request_id(&None)?,
+            removals: names
+                .iter()
+                .map(|name| build_removal(changes, name))
+                .collect(),
+            dry_run: false,
+        };
+        remove::remove_batch(ctx, request, &target, &args.flow).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! Checks a release against the installed one, and against the version in its entry of
+//! `_kctl.plugins`. A release's *origin* is the rock that it was packed from, if any.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::deck::PluginRequirement;
+use kctl_package::Package;
+use kctl_rocks::RockVersion;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
+
+pub(super) fn has_same_content(package: &Package, current: &PluginView) -> bool {
+    // Without a rocks server, packing leaves out the libraries that the installed release has. The
+    // digests then differ, even if the plugin's sources are the same.
+    let lacks_libraries = package.libraries.is_empty() && !current.libraries.is_empty();
+    if lacks_libraries && package.version == current.version {
+        has_same_files_except_libraries(package, current)
+    } else {
+        package.digest().to_string() == current.digest
+    }
+}
+
+/// `files` are the plugin's own. `modules` and `extras` both mean the modules packed with it.
+fn has_same_files_except_libraries(package: &Package, current: &PluginView) -> bool {
+    let installed: BTreeSet<_> = current
+        .files
+        .iter()
+        .chain(&current.modules)
+        .map(|file| (&file.path, file.sha256.clone()))
+        .collect();
+    package.files.len() == current.files.len()
+        && package
+            .files
+            .iter()
+            .chain(&package.extras)
+            .all(|file| installed.contains(&(&file.entry.path, file.entry.sha256.to_string())))
+}
+
+/// Whether a release has the version that the entry asks for, if it asks for one. An entry with
+/// `1.0` accepts every revision of the rock, such as `1.0-2`.
+pub(super) fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
+    let Some(wanted_version) = &entry.version else {
+        return true;
+    };
+    if wanted_version == version {
+        return true;
+    }
+    let rock_version = origin.and_then(|origin| RockVersion::parse(&origin.version));
+    match (rock_version, RockVersion::parse(wanted_version)) {
+        (Some(rock_version), Some(wanted_version)) => rock_version.equals(&wanted_version),
+        _ => false,
+    }
+}
+
+pub(super) fn check_version(entry: &PluginRequirement, package: &Package) -> Result<(), Fault> {
+    let found = &package.version;
+    if has_version(entry, found, package.origin.as_ref()) {
+        return Ok(());
+    }
+    let version = entry.version.as_deref().unwrap_or_default();
+    let message = format!(
+        "{}: the source of {} has version {found}, not {version}",
+        entry.place, entry.name
+    );
+    Err(
+        Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint(format!(
+            "write `version: {found}` there, or correct the source"
+        )),
+    )
+}

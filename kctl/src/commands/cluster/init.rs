@@ -1,7 +1,7 @@
 //! `kctl cluster init`: makes this machine the first member of a new cluster, or a further member
 //! of a running one.
 //!
-//! 1. Read member.toml and check it against the command line, or generate one.
+//! 1. Read member.toml and check it against the command line, or generate one ([`settings`]).
 //! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
 //! 3. On the first member, print the commands with which other machines join.
 //!
@@ -9,6 +9,7 @@
 //! *store* is its Raft data, which it has once it has run.
 
 mod login;
+mod settings;
 
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,7 +20,7 @@ use kctl_control_plane::access::{CertificateNames, identity};
 use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
 use kctl_net::network::Tcp;
-use kctl_net::tls::{self, Keys, Material};
+use kctl_net::tls::{self, Material};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -35,21 +36,17 @@ use crate::global_flags::Global;
 use crate::output::Printer;
 use crate::paths::MEMBER_CONFIG;
 use crate::setup;
-use crate::setup::address::{Host, port_of};
+use crate::setup::address::Host;
 use crate::setup::execute::{self, Role, create_directory};
-use crate::setup::files::{self, Service};
+use crate::setup::files::Service;
 use crate::setup::join::JoinToken;
 use crate::setup::machine::{self, write_error};
 use crate::setup::plan::{self, Account, MemberFacts};
 use crate::setup::service::POLL_INTERVAL;
 use login::Invitations;
+use settings::{generate_config, load_existing_config};
 
 const DEFAULT_PORT: u16 = 7101;
-const FIRST_MEMBER_ID: u64 = 1;
-/// A joining member draws its id from this range. Its certificate names the id, so it needs one
-/// before it can ask the cluster. The leader rejects an id that was used before; the odds of that
-/// are one in 900 million for each former member.
-const MEMBER_IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
 
 #[derive(Serialize)]
 struct MemberReport {
@@ -80,8 +77,9 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
     let token = token.transpose()?;
     let _lock = machine::lock_as_root(args.run.dry_run)?;
 
-    let (config, new_config) = if machine::exists(Path::new(MEMBER_CONFIG)) {
-        let config = load_existing_config(host.as_ref(), args.port, token.is_some())?;
+    let (config, text_to_write) = if machine::exists(Path::new(MEMBER_CONFIG)) {
+        let wants_to_join = token.is_some();
+        let config = load_existing_config(host.as_ref(), args.port, wants_to_join)?;
         (config, None)
     } else {
         let (config, text) =
@@ -95,7 +93,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         url: address.grpc.clone(),
         token,
     };
-    let facts = member.gather_facts(new_config).await?;
+    let facts = member.gather_facts(text_to_write).await?;
     let kong_unit = None;
     let plan = plan::plan_member(&machine::survey(kong_unit)?, &facts);
 
@@ -118,9 +116,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         report.address, report.dashboard
     );
     if facts.is_first {
-        let client = login::find_admin_client(&member.url, &member.certificates()?).await?;
-        let client = client.ok_or_else(|| login::not_logged_in_error(&member.url))?;
-        let invitations = Invitations::create(&client).await?;
+        let invitations = member.create_invitations().await?;
         result_text += &invitations.render();
         report.invitations = Some(invitations);
     }
@@ -144,87 +140,6 @@ fn start_over_hint(config: &Config) -> String {
     )
 }
 
-/// The configuration that the machine has, if it agrees with the command line.
-fn load_existing_config(
-    host: Option<&Host>,
-    port: Option<u16>,
-    wants_to_join: bool,
-) -> Result<Config, Fault> {
-    let config = Config::load(Path::new(MEMBER_CONFIG))?;
-    let id = config.id;
-    let url = config.address()?.grpc;
-    let configured_host = Host::parse(host_of(&url)?)?;
-    let has_other_address = host.is_some_and(|host| *host != configured_host)
-        || port.is_some_and(|port| Some(port) != port_of(&url));
-
-    let is_configured_to_join = config.join.is_some();
-    // With a store, `gather_facts` checks instead that the token is from the same cluster.
-    let would_start_cluster = !is_configured_to_join && !identity::has_store(&config);
-
-    let difference = if has_other_address {
-        format!("this machine is member {id} with another address, {url}")
-    } else if is_configured_to_join && !wants_to_join {
-        format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
-    } else if would_start_cluster && wants_to_join {
-        format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
-    } else if !config.is_encrypted() && identity::load_certificates(&config)?.chain.is_empty() {
-        // A cluster that was encrypted later keeps its http:// addresses, but has certificates.
-        let message = format!("this machine is member {id} of a cluster without encryption");
-        return Err(conflict_error(
-            message,
-            "encrypt it first: kctl cluster encrypt",
-        ));
-    } else {
-        return Ok(config);
-    };
-    Err(conflict_error(difference, &start_over_hint(&config)))
-}
-
-/// The configuration of a new member, and its text.
-async fn generate_config(
-    host: Option<Host>,
-    port: u16,
-    token: Option<&JoinToken>,
-) -> Result<(Config, String), Fault> {
-    let members_to_join = token.map(|token| token.token.members.as_slice());
-    let host = match host {
-        Some(host) => host,
-        None => Host::detect_from_route_to(members_to_join.unwrap_or_default()).await?,
-    };
-    let listen = host.listen_address()?;
-    let config_with_id = |id| {
-        let text = files::member_config(id, &host, listen, port, members_to_join);
-        let config =
-            toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
-        config.map(|config| (config, text))
-    };
-
-    // This configuration locates the data directory. A joining member gets its real id below.
-    let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
-    // An earlier run may have failed after it got a certificate. Its member id is reused then.
-    let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
-        .holder()
-        .map(|holder| holder.subject);
-    let has_joined_before = certificate_subject.is_some();
-    let starts_new_cluster = members_to_join.is_none();
-    if identity::has_store(&config) || (has_joined_before && starts_new_cluster) {
-        let data_dir = config.data_dir.display();
-        let hint = format!("restore that file; or, to start over, delete {data_dir}");
-        return Err(conflict_error(
-            format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}"),
-            &hint,
-        ));
-    }
-
-    if starts_new_cluster {
-        return Ok((config, text));
-    }
-    match certificate_subject {
-        Some(Subject::Member(id)) => config_with_id(id),
-        _ => config_with_id(draw_member_id()),
-    }
-}
-
 /// The account that owns an existing store. The member keeps running as that account, even if it is
 /// not kctl's system user.
 fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
@@ -237,12 +152,6 @@ fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
     }
 }
 
-fn draw_member_id() -> u64 {
-    // A version 4 UUID serves as the source of random bits.
-    let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
-    MEMBER_IDS.start + random % (MEMBER_IDS.end - MEMBER_IDS.start)
-}
-
 impl Member<'_> {
     fn certificates(&self) -> Result<Material, Fault> {
         identity::load_certificates(&self.config)
@@ -253,16 +162,27 @@ impl Member<'_> {
         Client::with_machine_certificate(vec![self.url.clone()], self.certificates()?)
     }
 
+    /// Creates the commands with which other machines join. That needs the administrator's login.
+    async fn create_invitations(&self) -> Outcome<Invitations> {
+        let client = login::find_admin_client(&self.url, &self.certificates()?).await?;
+        let client = client.ok_or_else(|| login::not_logged_in_error(&self.url))?;
+        Ok(Invitations::create(&client).await?)
+    }
+
     /// Checks the join token, and collects what the plan depends on. `new_config` is the text of
     /// member.toml if that file has yet to be written.
     async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
         let has_store = identity::has_store(config);
-        // Before the member's first start, a certificate for other addresses does not count.
-        let is_certified = !certificates.chain.is_empty()
-            && (has_store
-                || CertificateNames::from_config(config)?.match_certificate(&certificates));
+        let is_certified = if certificates.chain.is_empty() {
+            false
+        } else if has_store {
+            true
+        } else {
+            // An earlier attempt may have got its certificate for other addresses.
+            CertificateNames::from_config(config)?.match_certificate(&certificates)
+        };
 
         match &self.token {
             Some(token) if is_certified => self.ensure_same_cluster(token, &certificates).await?,
@@ -279,8 +199,9 @@ impl Member<'_> {
             Account::SystemUser
         };
 
+        let is_configured = new_config.is_none();
         Ok(MemberFacts {
-            is_running: self.is_running(new_config.is_none()).await?,
+            is_running: self.is_running(is_configured).await?,
             new_config,
             data_dir: config.data_dir.clone(),
             has_store,
@@ -328,6 +249,14 @@ impl Member<'_> {
             return Err(in_use
                 .hint("stop the process that has the port, or choose three others with --port"));
         }
+        if !self.owns_ports().await? {
+            return Err(in_use.hint("stop the process that has the port, then run this command again"));
+        }
+        Ok(true)
+    }
+
+    /// Whether the process that has the ports is this member.
+    async fn owns_ports(&self) -> Result<bool, Fault> {
         // A starting member binds its ports before it can answer, so ask systemd first.
         let unit = Service::Member.unit();
         if machine::has_systemd() && machine::read_unit_property(unit, "SubState")? == "running" {
@@ -338,10 +267,8 @@ impl Member<'_> {
             .unary(ClusterApi::identify, IdentifyRequest {})
             .await;
         match response.map(|answer| answer.member) {
-            Ok(Some(member)) if member.id == self.config.id => Ok(true),
-            _ => {
-                Err(in_use.hint("stop the process that has the port, then run this command again"))
-            }
+            Ok(Some(member)) => Ok(member.id == self.config.id),
+            _ => Ok(false),
         }
     }
 
@@ -351,6 +278,7 @@ impl Member<'_> {
     }
 }
 
+/// The steps of the plan that are specific to a member. [`execute::run`] calls them.
 impl Role for Member<'_> {
     async fn join(&self) -> Result<(), Fault> {
         // The first member has no cluster to join.

@@ -126,7 +126,8 @@ async fn wait_for_change(
             break;
         }
 
-        // Print at most one line for each role that the member passes through.
+        // The throttle allows one line for each stage of a wait. Here, the stages are the roles
+        // that the member passes through.
         let role = member.map_or("", |m| &m.role);
         let no_node = "";
         if throttle.should_print(role, &Code::IN_PROGRESS, no_node) {

@@ -85,8 +85,15 @@ pub async fn start(
         response.digest
     );
 
-    // The response has a method if kctl placed the files. The plugin then keeps that placement and
-    // its settings.
+    let request = build_adoption(plugin, response.clone(), flow)?;
+    Ok((response, client.unary(PluginApi::install, request).await?))
+}
+
+/// An adoption is an install of the release that the nodes have already.
+///
+/// The files need not be installed by hand: kctl may have placed them, for example with `--local`.
+/// The response then has the `method` and the options of that install, and the adoption keeps them.
+fn build_adoption(plugin: &str, response: CollectResponse, flow: &FlowArgs) -> Outcome<InstallRequest> {
     let CollectResponse {
         digest,
         version,
@@ -97,9 +104,9 @@ pub async fn start(
         place,
         make,
         set_nginx,
-    } = response.clone();
+    } = response;
     let is_placed_by_kctl = !method.is_empty();
-    let request = InstallRequest {
+    Ok(InstallRequest {
         plugin: plugin.to_owned(),
         digest,
         version,
@@ -115,13 +122,12 @@ pub async fn start(
         },
         place,
         make,
-        // `None` keeps the choice of an installed release, which `Some(false)` would override.
+        // Never `Some(false)`: that would turn `--set-nginx` off for a release that has it.
         set_nginx: set_nginx.then_some(true),
         // Modules that replace Kong's own need `--allow-shadow`. Files that kctl placed have passed
         // that check in their original install.
         allow_shadow: is_placed_by_kctl,
         adopt: true,
         ..build_install_request(&group, flow)?
-    };
-    Ok((response, client.unary(PluginApi::install, request).await?))
+    })
 }

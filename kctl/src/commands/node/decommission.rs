@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::DecommissionRequest;
+use kctl_shared::proto::v1::{DecommissionRequest, NodeView};
 use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
@@ -26,7 +26,8 @@ const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins;
 
 pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.change.dry_run;
-    if !args.yes && !dry_run && !args.cancel {
+    let is_harmless = dry_run || args.cancel;
+    if !is_harmless && !args.yes {
         confirm(&args)?;
     }
     // An older leader would ignore these options.
@@ -48,25 +49,34 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     };
     let response = ctx.client.unary(NodeApi::decommission, request).await?;
 
-    let result = if args.attest {
-        "decommissioned; its agent is rejected from now on"
-    } else if args.cancel {
-        "kept in the cluster; it gets its group's plugins again"
-    } else if dry_run && args.keep_plugins {
-        "decommissioned, and keep its plugins"
-    } else if dry_run {
-        "decommissioned once it runs no plugin of kctl"
-    } else if args.detach {
-        "is being decommissioned; kctl node get shows what it waits for"
+    if let Some(result) = describe_immediate_result(&args) {
+        return print_result(ctx, &response, dry_run, result);
+    }
+    wait_until_gone(ctx, &args).await?;
+    let result = if args.keep_plugins {
+        RESULT_WITH_PLUGINS_KEPT
     } else {
-        wait_until_gone(ctx, &args).await?;
-        if args.keep_plugins {
-            RESULT_WITH_PLUGINS_KEPT
-        } else {
-            "is decommissioned and runs no plugin of kctl; stop its agent"
-        }
+        "is decommissioned and runs no plugin of kctl; stop its agent"
     };
     print_result(ctx, &response, dry_run, result)
+}
+
+/// The result of a command that does not wait for the agent; `None` if it has to wait.
+fn describe_immediate_result(args: &DecommissionArgs) -> Option<&'static str> {
+    let dry_run = args.change.dry_run;
+    if args.attest {
+        Some("decommissioned; its agent is rejected from now on")
+    } else if args.cancel {
+        Some("kept in the cluster; it gets its group's plugins again")
+    } else if dry_run && args.keep_plugins {
+        Some("decommissioned, and keep its plugins")
+    } else if dry_run {
+        Some("decommissioned once it runs no plugin of kctl")
+    } else if args.detach {
+        Some("is being decommissioned; kctl node get shows what it waits for")
+    } else {
+        None
+    }
 }
 
 fn confirm(args: &DecommissionArgs) -> Outcome {
@@ -96,24 +106,16 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             Err(fault) => return Err(fault.into()),
         };
 
-        // A decommissioned node is still listed if its agent registered again and was rejected.
-        let is_rejected = view
-            .conditions
-            .iter()
-            .any(|c| c.code == Code::NODE_DECOMMISSIONED);
-        if view.leaving.is_none() && is_rejected {
-            return Ok(());
-        }
-        // A node that the cluster has just forgotten may still look live, but has no group.
-        let is_registered = !view.group.is_empty();
-        if view.leaving.is_none() && view.state == NodeState::Live && is_registered {
-            let message = format!("the decommission of node {} was cancelled", args.node);
-            return Err(Fault::new(Code::SUPERSEDED, message)
-                .hint("kctl audit")
-                .into());
+        match read_progress(&view) {
+            Progress::Leaving => {}
+            Progress::Gone => return Ok(()),
+            Progress::Cancelled => {
+                let message = format!("the decommission of node {} was cancelled", args.node);
+                return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
+            }
         }
 
-        // Each message counts as a stage of its own, so the throttle prints it at most once.
+        // With the message as its key, the throttle prints each message at most once.
         let no_blocking_node = "";
         if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
             && throttle.should_print(&condition.message, &Code::IN_PROGRESS, no_blocking_node)
@@ -128,5 +130,30 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             );
             return Err(CliError::Unfinished);
         }
+    }
+}
+
+/// How far the decommission of a node is that the cluster still lists.
+enum Progress {
+    Leaving,
+    Gone,
+    Cancelled,
+}
+
+fn read_progress(view: &NodeView) -> Progress {
+    if view.leaving.is_some() {
+        return Progress::Leaving;
+    }
+    // A decommissioned node is still listed if its agent registered again and was rejected.
+    let is_rejected = view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED);
+    if is_rejected {
+        return Progress::Gone;
+    }
+    // A node that the cluster has just forgotten may still look live, but has no group.
+    let is_registered = !view.group.is_empty();
+    if view.state == NodeState::Live && is_registered {
+        Progress::Cancelled
+    } else {
+        Progress::Leaving
     }
 }

@@ -60,7 +60,7 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
     let path = data_dir.join("admin-token");
     loop {
         // An empty file asks the leader for a new token.
-        let _exists = File::create_new(&path);
+        let _fails_if_it_exists = File::create_new(&path);
         let text = fs::read_to_string(&path).unwrap_or_default();
         if let Ok(token) = text.parse::<Token>() {
             let args = LoginArgs {
@@ -69,8 +69,8 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
                 ca_file: None,
             };
             match auth::login(global, args).await {
-                // The leader writes the file before it commits the token, and deletes a used one
-                // only later.
+                // Retry: the file may have a token that is not committed yet, or a used one that
+                // the leader has yet to delete.
                 Err(CliError::Fault(fault)) if fault.code.is_about(Topic::Token) => {}
                 outcome => return outcome,
             }

@@ -31,6 +31,7 @@ pub struct NodeSettings {
 pub struct NodeOptions {
     name: Option<NodeId>,
     group: Option<GroupName>,
+    /// The node joins and leaves without approval, and keeps the join token in its agent.toml.
     ephemeral: bool,
     kong: KongSection,
 }
@@ -81,22 +82,8 @@ impl NodeOptions {
         let defaults = parse(empty_file)?;
         let kong = discovery::find_kong(&self.kong).await?;
 
-        let name = match find_accepted_name(&defaults.state_dir) {
-            Some(accepted) if self.name.as_ref().is_some_and(|name| *name != accepted) => {
-                let message = format!(
-                    "{} has the state of node {accepted}",
-                    defaults.state_dir.display()
-                );
-                let former_config = Config {
-                    node: accepted,
-                    ..defaults
-                };
-                return Err(conflict_error(message, &former_config).into());
-            }
-            Some(accepted) => accepted,
-            None => self.name.clone().unwrap_or(defaults.node),
-        };
-
+        let group = self.group.as_ref().unwrap_or(&defaults.group).clone();
+        let name = self.choose_name(defaults)?;
         let kind = if self.ephemeral {
             NodeKind::Ephemeral { token }
         } else {
@@ -113,7 +100,7 @@ impl NodeOptions {
         }
         let text = files::agent_config(
             kind,
-            self.group.as_ref().unwrap_or(&defaults.group),
+            &group,
             &kong,
             local_lua_dir.as_ref(),
         );
@@ -122,6 +109,26 @@ impl NodeOptions {
             file: AgentConfig::Missing(text),
             kong,
         })
+    }
+
+    /// Fails if `--name` differs from the name under which the cluster knows this machine.
+    fn choose_name(&self, defaults: Config) -> Result<NodeId, Fault> {
+        let Some(accepted_name) = find_accepted_name(&defaults.state_dir) else {
+            return Ok(self.name.clone().unwrap_or(defaults.node));
+        };
+        if self.name.as_ref().is_some_and(|name| *name != accepted_name) {
+            let message = format!(
+                "{} has the state of node {accepted_name}",
+                defaults.state_dir.display()
+            );
+            // The error's hint tells the user how to remove the node of this configuration.
+            let former_config = Config {
+                node: accepted_name,
+                ..defaults
+            };
+            return Err(conflict_error(message, &former_config));
+        }
+        Ok(accepted_name)
     }
 
     /// Fails if agent.toml contradicts the command line. An ephemeral node gets the new token.

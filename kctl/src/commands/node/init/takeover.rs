@@ -5,6 +5,8 @@
 //!    state file) of `--local`. So neither kong.conf nor the running Kong changes.
 //! 2. [`LocalPlugins::adopt`] makes the cluster manage the plugins. A node may not bring plugins
 //!    into its group, so this needs the credentials of the user.
+
+// This runs as root on another user's files. The lint bans file calls that follow symbolic links.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::Path;
@@ -18,7 +20,7 @@ use kctl_node_agent::config::Config;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::v1::GetNodeRequest;
 
 use crate::cli::{FlowArgs, ProgressStyle};
@@ -51,15 +53,7 @@ impl LocalPlugins {
         let state = Ledger::peek(&directory.agent())?;
 
         // Only `--local` itself can finish or roll back a change that it began.
-        let unfinished = state
-            .spec
-            .iter()
-            .flat_map(|spec| &spec.plugins)
-            .find(|(_, spec)| {
-                let has_running_operation = !spec.operation.is_empty();
-                has_running_operation || state.rollback_due
-            });
-        if let Some((plugin, _)) = unfinished {
+        if let Some(plugin) = find_unfinished_change(&state) {
             let message =
                 format!("a change of {plugin} with --local is not finished; nothing was changed");
             return Err(
@@ -103,41 +97,59 @@ impl LocalPlugins {
             id: node.to_string(),
             with_modules: false,
         };
-        let view =
+        let response =
             tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, client.unary(NodeApi::get, request)).await;
-        let view =
-            view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
+        let Ok(response) = response else {
+            return Err(Fault::new(Code::UNREACHABLE, "no member of your context answers").into());
+        };
+        let view = response?;
 
         // `proven.listed` has the plugins that `--local` last verified in Kong. `view.found` has
         // the plugins on the node that the cluster does not manage.
         let local_plugins = &self.state.proven.listed;
-        for found in &view.found {
-            let is_placed_by_kctl = !found.method.is_empty();
+        for unmanaged in &view.found {
+            let is_placed_by_kctl = !unmanaged.method.is_empty();
             let is_local = local_plugins
                 .keys()
-                .any(|plugin| plugin.as_str() == found.name);
-            if !is_placed_by_kctl || !is_local {
-                continue;
+                .any(|plugin| plugin.as_str() == unmanaged.name);
+            if is_placed_by_kctl && is_local {
+                adopt_and_wait(client, node, &unmanaged.name).await?;
             }
-
-            let (_, accepted) =
-                adopt::start(client, node.as_str(), &found.name, &FlowArgs::default()).await?;
-            let Some(operation) = accepted.operation else {
-                continue;
-            };
-            let no_timeout = None;
-            let final_view = progress::follow(
-                client,
-                &operation.id,
-                ProgressStyle::None,
-                no_timeout,
-                progress::is_done,
-            )
-            .await?;
-            verdict::ensure_succeeded(client, &final_view)?;
         }
         Ok(())
     }
+}
+
+async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome {
+    let (_, accepted) =
+        adopt::start(client, node.as_str(), plugin, &FlowArgs::default()).await?;
+    let Some(operation) = accepted.operation else {
+        // The cluster manages the plugin already.
+        return Ok(());
+    };
+    let no_timeout = None;
+    let final_view = progress::follow(
+        client,
+        &operation.id,
+        ProgressStyle::None,
+        no_timeout,
+        progress::is_done,
+    )
+    .await?;
+    verdict::ensure_succeeded(client, &final_view)
+}
+
+/// Names a plugin whose change has not ended. The ledger's `spec` has the wanted plugins.
+fn find_unfinished_change(state: &LedgerState) -> Option<&PluginName> {
+    let plugins = &state.spec.as_ref()?.plugins;
+    // A pending rollback concerns the whole node, so any plugin serves for the message.
+    if state.rollback_due {
+        return plugins.keys().next();
+    }
+    plugins
+        .iter()
+        .find(|(_, plugin)| !plugin.operation.is_empty())
+        .map(|(name, _)| name)
 }
 
 /// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that
@@ -151,9 +163,9 @@ fn check_tree_owners(local_dir: &Path, state: &LedgerState) -> Result<(), Fault>
         let Some(tree) = release.method.shared_tree() else {
             continue;
         };
-        if find_other_owner(&tree.join("share/lua/5.1"))
-            .is_none_or(|owner| owner.user != ledger_owner.user)
-        {
+        let tree_owner = find_other_owner(&tree.join("share/lua/5.1"));
+        let has_same_owner = tree_owner.is_some_and(|owner| owner.user == ledger_owner.user);
+        if !has_same_owner {
             let message = format!(
                 "{plugin} is in the tree {}, which does not belong to user {}; nothing was changed",
                 tree.display(),

@@ -1,0 +1,129 @@
+//! Decides the member's configuration for `kctl cluster init`: generates member.toml, or checks
+//! that the existing file agrees with the command line.
+//!
+//! A member's *store* is its Raft data, which it has once it has run.
+
+use std::path::Path;
+
+use kctl_control_plane::access::identity;
+use kctl_control_plane::config::Config;
+use kctl_net::endpoint::host_of;
+use kctl_net::tls::Keys;
+use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use super::{conflict_error, start_over_hint};
+use crate::paths::MEMBER_CONFIG;
+use crate::setup::address::{Host, port_of};
+use crate::setup::files;
+use crate::setup::join::JoinToken;
+
+const FIRST_MEMBER_ID: u64 = 1;
+/// A joining member draws its id from this range. Its certificate names the id, so it needs one
+/// before it can ask the cluster. The leader rejects an id that was used before; the odds of that
+/// are one in 900 million for each former member.
+const MEMBER_IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
+
+/// The configuration that the machine has, if it agrees with the command line.
+pub(super) fn load_existing_config(
+    host: Option<&Host>,
+    port: Option<u16>,
+    wants_to_join: bool,
+) -> Result<Config, Fault> {
+    let config = Config::load(Path::new(MEMBER_CONFIG))?;
+    if let Some(difference) = find_difference(&config, host, port, wants_to_join)? {
+        return Err(conflict_error(difference, &start_over_hint(&config)));
+    }
+
+    // A cluster that was encrypted later keeps its http:// addresses, but has certificates.
+    if !config.is_encrypted() && identity::load_certificates(&config)?.chain.is_empty() {
+        let id = config.id;
+        let message = format!("this machine is member {id} of a cluster without encryption");
+        return Err(conflict_error(message, "encrypt it first: kctl cluster encrypt"));
+    }
+    Ok(config)
+}
+
+/// Describes how `config` contradicts the command line, if it does.
+fn find_difference(
+    config: &Config,
+    host: Option<&Host>,
+    port: Option<u16>,
+    wants_to_join: bool,
+) -> Result<Option<String>, Fault> {
+    let id = config.id;
+    let url = config.address()?.grpc;
+    let configured_host = Host::parse(host_of(&url)?)?;
+    let has_other_address = host.is_some_and(|host| *host != configured_host)
+        || port.is_some_and(|port| Some(port) != port_of(&url));
+
+    let is_configured_to_join = config.join.is_some();
+    // A first member that has run already starts no new cluster. For it, a join token is fine if it
+    // is from the same cluster, which the caller checks later.
+    let would_start_cluster = !is_configured_to_join && !identity::has_store(config);
+
+    let difference = if has_other_address {
+        format!("this machine is member {id} with another address, {url}")
+    } else if is_configured_to_join && !wants_to_join {
+        format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
+    } else if would_start_cluster && wants_to_join {
+        format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(difference))
+}
+
+/// The configuration of a new member, and its text.
+pub(super) async fn generate_config(
+    host: Option<Host>,
+    port: u16,
+    token: Option<&JoinToken>,
+) -> Result<(Config, String), Fault> {
+    let members_to_join = token.map(|token| token.token.members.as_slice());
+    let host = match host {
+        Some(host) => host,
+        None => Host::detect_from_route_to(members_to_join.unwrap_or_default()).await?,
+    };
+    let listen = host.listen_address()?;
+    let config_with_id = |id| {
+        let text = files::member_config(id, &host, listen, port, members_to_join);
+        let config =
+            toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
+        config.map(|config| (config, text))
+    };
+
+    // The id of a joining member depends on what the data directory has. So start with the first
+    // id, to learn where that directory is.
+    let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
+    // An earlier run may have failed after it got a certificate. Its member id is reused then.
+    let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
+        .holder()
+        .map(|holder| holder.subject);
+    let has_joined_before = certificate_subject.is_some();
+    let starts_new_cluster = members_to_join.is_none();
+    let belongs_to_other_cluster = has_joined_before && starts_new_cluster;
+    if identity::has_store(&config) || belongs_to_other_cluster {
+        let data_dir = config.data_dir.display();
+        let hint = format!("restore that file; or, to start over, delete {data_dir}");
+        return Err(conflict_error(
+            format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}"),
+            &hint,
+        ));
+    }
+
+    if starts_new_cluster {
+        return Ok((config, text));
+    }
+    match certificate_subject {
+        Some(Subject::Member(id)) => config_with_id(id),
+        _ => config_with_id(draw_member_id()),
+    }
+}
+
+fn draw_member_id() -> u64 {
+    // A version 4 UUID serves as the source of random bits.
+    let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+    MEMBER_IDS.start + random % (MEMBER_IDS.end - MEMBER_IDS.start)
+}

@@ -1,0 +1,184 @@
+//! The steps of `kctl node init` that are specific to a node. [`crate::setup`] calls those that the
+//! machine still needs, through [`Role`].
+//!
+//! The *ledger* is the agent's state file. It holds the *spec*, the node's desired state, which the
+//! node gets when it joins. The *boot gate* makes Kong's plugins match the spec before Kong starts.
+
+use std::fs;
+use std::time::Duration;
+
+use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
+use kctl_node_agent::ledger::Ledger;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
+
+use super::Node;
+use crate::client::{Client, NodeApi};
+use crate::setup::execute::Role;
+use crate::setup::machine;
+use crate::setup::service::POLL_INTERVAL;
+
+/// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
+const GATE_WAIT: Duration = Duration::from_secs(5);
+
+impl Role for Node {
+    async fn join(&self) -> Result<(), Fault> {
+        let state_dir = &self.config.state_dir;
+        // The agent would reject a state directory with another node's name.
+        if self.has_failed_attempt_under_other_name() {
+            fs::remove_dir_all(state_dir).map_err(|e| machine::write_error(state_dir, &e))?;
+        }
+
+        let is_state_dir_new = !machine::exists(state_dir);
+        let Err(fault) = boot_gate::enroll(&self.config).await else {
+            return Ok(());
+        };
+        // A rejected token must leave the machine as it was. But keep a certificate that the node
+        // has got, for the next attempt.
+        if is_state_dir_new && self.certificates()?.chain.is_empty() {
+            let _best_effort = fs::remove_dir_all(state_dir);
+        }
+        Err(self.replace_hint(fault))
+    }
+
+    /// Gives the agent the plugins that were installed with `--local`, without a cluster.
+    fn take_over(&self) -> Result<(), Fault> {
+        match &self.local {
+            Some(local) => local.hand_over(&self.config),
+            None => Ok(()),
+        }
+    }
+
+    async fn prepare_kong(&self) {
+        let options = BootGateOptions {
+            wait: GATE_WAIT,
+            best_effort: false,
+            fallback: None,
+            registers: true,
+            // This command does not start Kong, so the gate tests that the plugins load.
+            next_step: NextStep::Exits,
+        };
+        match boot_gate::prepare_node(&self.config, &options).await {
+            Ok(BootOutcome {
+                sentence,
+                untested: Some(why),
+                ..
+            }) => {
+                eprintln!(
+                    "▲ Kong will start with {sentence}\n  the plugins were not tested: {why}"
+                );
+            }
+            Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
+            // Failures are only warnings, so that the agent still starts. An install through the
+            // agent can then repair a Kong that is down.
+            Err(Obstacle::Other(fault)) => {
+                eprintln!(
+                    "▲ the boot gate could not prepare Kong: {fault}\n  {}",
+                    fault.hint
+                )
+            }
+            Err(Obstacle::Plugin(fault)) => {
+                eprintln!(
+                    "▲ the boot gate would not let Kong start: {fault}\n  {}",
+                    fault.hint
+                )
+            }
+        }
+    }
+
+    async fn wait_until_ready(&self) -> Result<(), Fault> {
+        loop {
+            match self.fetch_view().await {
+                Ok(view) if has_running_agent(&view) => return Ok(()),
+                Err(fault)
+                    if matches!(
+                        fault.code,
+                        Code::CERTIFICATE_REVOKED | Code::CERTIFICATE_EXPIRED
+                    ) =>
+                {
+                    return Err(fault
+                        .hint("stop the agent, then run a new line from: kctl node token create"));
+                }
+                // Older members do not let a node's certificate read the node's view.
+                Err(fault) if fault.code == Code::NOT_ALLOWED => {
+                    return Err(fault.hint(
+                        "the members run an older kctl; check the node with: kctl node list",
+                    ));
+                }
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Whether an earlier `init` has left a ledger with another node name, but got no spec from the
+    /// cluster and wrote no agent.toml.
+    fn has_failed_attempt_under_other_name(&self) -> bool {
+        if !self.lacked_agent_toml {
+            return false;
+        }
+        let Ok(state) = Ledger::peek(&self.config.state_dir) else {
+            return false;
+        };
+        let has_other_name = state
+            .node
+            .as_ref()
+            .is_some_and(|name| *name != self.config.node);
+        has_other_name && state.spec.is_none()
+    }
+
+    /// Asks the cluster about this node, with the node's own certificate.
+    async fn fetch_view(&self) -> Result<NodeView, Fault> {
+        let certificates = self.certificates()?;
+        let urls = self
+            .config
+            .control_plane
+            .iter()
+            .chain(&self.token.token.members)
+            .chain(&certificates.members);
+        let members = urls
+            // Only a TLS connection can present the certificate.
+            .map(|url| url.replacen("http://", "https://", 1))
+            .collect();
+
+        let request = GetNodeRequest {
+            id: self.config.node.to_string(),
+            with_modules: false,
+        };
+        Client::with_machine_certificate(members, certificates)?
+            .unary(NodeApi::get, request)
+            .await
+    }
+
+    /// Gives an error of joining a hint that fits this command's options.
+    fn replace_hint(&self, fault: Fault) -> Fault {
+        let node = &self.config.node;
+        match fault.code {
+            Code::WRONG_GROUPING => {
+                fault.hint("give --group the group that the token was created for")
+            }
+            Code::NODE_ID_IN_USE | Code::CERTIFICATE_REVOKED if self.lacked_agent_toml => {
+                let hint = format!(
+                    "choose another --name; or, if this machine replaces that node: \
+                     kctl node approve {node}, then run this command again"
+                );
+                fault.hint(hint)
+            }
+            _ => self.token.replace_hint(fault),
+        }
+    }
+}
+
+/// Whether the cluster has heard from the node's agent. The state alone does not tell, because a
+/// node also counts as live for a while after `join`. Only the running agent reports which
+/// generation (version) of its spec it has.
+fn has_running_agent(view: &NodeView) -> bool {
+    let is_connected = matches!(
+        NodeState::parse(&view.state),
+        NodeState::Live | NodeState::Held | NodeState::Draining | NodeState::Leaving
+    );
+    is_connected && view.observed_generation > 0
+}

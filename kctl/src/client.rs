@@ -1,22 +1,22 @@
 //! Calls the leader: tries the members in turn, follows redirections, and retries calls that are
 //! safe to repeat.
 
+mod leader_search;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
 use kctl_net::connection::Io;
-use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, MAX_MESSAGE, Network, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_shared::audit::CLIENT_METADATA_KEY;
-use kctl_shared::codes::{Code, Topic};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, ClusterView, StatusRequest, StatusView};
 use tokio::sync::Mutex;
-use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -24,12 +24,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
+use leader_search::{LeaderSearch, may_succeed_elsewhere};
 
-/// How long to look for a leader before giving up; an election takes a few seconds.
-const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// If the only endpoint refuses connections, a few retries are enough.
-const RETRIES_OF_ONLY_ENDPOINT: usize = 3;
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
     keepalive: Duration::from_secs(5),
@@ -107,8 +103,8 @@ services! {
 #[derive(Debug, Default)]
 struct LastConnection(Mutex<Option<Connection>>);
 
-/// A clone starts without a connection, because it may go to another thread. A connection stalls
-/// while the thread that opened it waits at a prompt.
+/// A clone starts without a connection, because it may go to another thread. The thread that opened
+/// a connection also drives it, so a shared one would stall while that thread waits at a prompt.
 impl Clone for LastConnection {
     fn clone(&self) -> Self {
         Self::default()
@@ -117,6 +113,7 @@ impl Clone for LastConnection {
 
 #[derive(Clone, Debug)]
 pub struct Client {
+    /// The members' URLs and the user's credentials.
     pub context: Context,
     caller: CallerHeaders,
     dialer: Dialer,
@@ -243,8 +240,9 @@ impl Client {
         Ok(InterceptedService::new(channel, self.caller.clone()))
     }
 
-    /// Checks the cluster's feature level before a request with new fields, which an older leader
-    /// would ignore. The level never falls, so the check cannot go out of date.
+    /// Fails unless all members are new enough for `what`, as the cluster's feature level shows.
+    /// Call it before a request with new fields, which an older leader would ignore. The level
+    /// never falls, so the check cannot go out of date.
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, and those of the call.
@@ -312,22 +310,13 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(status) => Fault::from_status(&status).0,
             };
-            if !is_temporary(&fault) && !is_credentials_error(&fault) {
+            if !may_succeed_elsewhere(&fault) {
                 return Err(fault);
             }
-            // Another member may succeed, even with the same credentials, so search for the leader.
             *self.last_connection.0.lock().await = None;
         }
 
-        let mut search = LeaderSearch {
-            client: self,
-            deadline: Instant::now() + LEADER_SEARCH_TIMEOUT,
-            url: String::new(),
-            leader: None,
-            endpoint_tries: 0,
-            rejections: 0,
-            last_member_fault: None,
-        };
+        let mut search = LeaderSearch::start(self);
         loop {
             let connection = search.connect().await?;
             match send(connection.clone()).await {
@@ -339,97 +328,4 @@ impl Client {
             }
         }
     }
-}
-
-/// The search for the leader during one call.
-struct LeaderSearch<'a> {
-    client: &'a Client,
-    deadline: Instant,
-    /// The member that is being asked.
-    url: String,
-    /// The leader that the last member named.
-    leader: Option<String>,
-    /// How many tries went to the context's endpoints, which are used in turn.
-    endpoint_tries: usize,
-    /// How many tries failed because of credentials.
-    rejections: usize,
-    /// The last fault that a member answered with. It tells the user more than `UNREACHABLE` from
-    /// another member.
-    last_member_fault: Option<Fault>,
-}
-
-impl LeaderSearch<'_> {
-    /// Returns the leader that the last member named, else the next endpoint in turn.
-    fn take_next_url(&mut self) -> String {
-        if let Some(leader) = self.leader.take() {
-            return leader;
-        }
-        let endpoints = &self.client.context.endpoints;
-        let index = self.endpoint_tries % endpoints.len();
-        self.endpoint_tries += 1;
-        endpoints[index].clone()
-    }
-
-    async fn connect(&mut self) -> Result<Connection, Fault> {
-        loop {
-            self.url = self.take_next_url();
-            match self.client.connect(&self.url).await {
-                Ok(channel) => {
-                    return Ok(InterceptedService::new(channel, self.client.caller.clone()));
-                }
-                Err(fault) => self.pause_or_give_up(fault).await?,
-            }
-        }
-    }
-
-    /// Records a member's error and the leader that it names. `Ok` means that the caller retries.
-    async fn handle_error(&mut self, status: &Status) -> Result<(), Fault> {
-        let (mut fault, leader) = Fault::from_status(status);
-        if fault.code == Code::UNREACHABLE && !is_encrypted(&self.url) {
-            fault = fault.hint("check --server; an encrypted cluster has https:// addresses");
-        }
-        self.leader = leader.filter(|l| *l != self.url);
-        self.last_member_fault = Some(fault.clone());
-        self.pause_or_give_up(fault).await
-    }
-
-    /// Pauses before the next try; returns the fault if a retry is pointless or time is up.
-    async fn pause_or_give_up(&mut self, fault: Fault) -> Result<(), Fault> {
-        let endpoints = &self.client.context.endpoints;
-        let is_unreachable = fault.code == Code::UNREACHABLE;
-
-        // One member may have a wrong clock or lag behind, so each gets a try with the credentials.
-        if is_credentials_error(&fault) {
-            self.rejections += 1;
-        }
-        let can_retry = is_temporary(&fault)
-            || (is_credentials_error(&fault) && self.rejections < endpoints.len());
-        let is_only_endpoint_down = is_unreachable
-            && *endpoints == [self.url.as_str()]
-            && self.endpoint_tries > RETRIES_OF_ONLY_ENDPOINT;
-
-        if !can_retry || is_only_endpoint_down || Instant::now() > self.deadline {
-            return Err(match self.last_member_fault.take() {
-                Some(member_fault) if is_unreachable => member_fault,
-                _ => fault,
-            });
-        }
-        // A redirection to the leader needs no pause.
-        if self.leader.is_none() {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        Ok(())
-    }
-}
-
-fn is_temporary(fault: &Fault) -> bool {
-    matches!(
-        fault.code,
-        Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
-    )
-}
-
-/// Whether the call failed because of credentials.
-fn is_credentials_error(fault: &Fault) -> bool {
-    fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN
 }

@@ -72,8 +72,8 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
 pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
-    let name = choose_name(global)?;
-    let stored_context = context::load_file()?.contexts.remove(&name);
+    let current_name = choose_name(global)?;
+    let stored_context = context::load_file()?.contexts.remove(&current_name);
     let has_explicit_url = args.url.is_some() || !global.server.is_empty();
     let endpoints = match args.url {
         Some(url) => vec![url],
@@ -91,11 +91,12 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let token = read_token(args.token)?;
     // Parsing detects a mistyped token without a request.
     let parsed_token = token.parse()?;
-    // A URL may belong to another cluster than the current context, whose token must not be lost.
+    // An explicit URL may belong to another cluster. The login then needs a context of its own, or
+    // it would overwrite the token of the current one.
     let name = if has_explicit_url {
         choose_name_for_login(global, &endpoints[0], &parsed_token)?
     } else {
-        name
+        current_name
     };
     let ca = args.ca_file.map(std::fs::read_to_string).transpose()?;
     let mut context = Context {
@@ -105,17 +106,33 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
         token: Some(token),
     };
 
-    // The control plane exchanges a one-time token for a lasting one. For any other token, it
-    // returns an empty one.
+    exchange_one_time_token(&name, &mut context).await?;
+    let caller = complete_context(&mut context).await?;
+
+    let path = context::store(&name, &context)?;
+    eprintln!(
+        "✔ logged in as {}\n  context {name} in {}",
+        describe(&caller),
+        path.display()
+    );
+    Ok(())
+}
+
+/// If the context has a one-time token, replaces it with a lasting one and stores the context.
+async fn exchange_one_time_token(name: &str, context: &mut Context) -> Outcome {
     let client = Client::new(context.clone())?;
     let new_token: NewToken = client.unary(AuthApi::login, LoginRequest {}).await?;
+    // The answer is empty if the token was a lasting one already.
     if !new_token.token.is_empty() {
         context.token = Some(new_token.token);
         // The given token is used up, so a failure below must not lose this one.
-        context::store(&name, &context)?;
+        context::store(name, context)?;
     }
+    Ok(())
+}
 
-    // Learn the authorities and the other members.
+/// Adds the cluster's authorities and its other members to the context. Returns who is logged in.
+async fn complete_context(context: &mut Context) -> Outcome<CallerView> {
     let client = Client::new(context.clone())?;
     let caller = who_am_i(&client).await?;
     if !caller.trusted.is_empty() {
@@ -130,14 +147,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
         .filter(|url| !url.is_empty() && !context.endpoints.contains(url))
         .collect();
     context.endpoints.extend(other_members);
-
-    let path = context::store(&name, &context)?;
-    eprintln!(
-        "✔ logged in as {}\n  context {name} in {}",
-        describe(&caller),
-        path.display()
-    );
-    Ok(())
+    Ok(caller)
 }
 
 async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {

@@ -2,6 +2,7 @@
 //! a control plane.
 
 mod ignored_lines;
+mod line_diff;
 mod names;
 
 use std::path::Path;
@@ -18,9 +19,6 @@ use serde::Serialize;
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
 use crate::fail::{CliError, Outcome};
 use crate::output::{Printer, prefix_lines, warn};
-
-/// How many lines `diff` looks ahead for the next line that both texts have.
-const DIFF_LOOKAHEAD: usize = 200;
 
 #[derive(Serialize)]
 struct ConfListOutput {
@@ -81,17 +79,17 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
 }
 
 /// Applies `change` to the file and prints the difference. `verb` is the subcommand, for hints.
-fn edit(printer: &Printer, verb: &str, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
-    let args = &edit.file;
-    let dry_run = edit.dry_run;
+fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, change: ConfChange) -> Outcome {
+    let args = &edit_args.file;
+    let dry_run = edit_args.dry_run;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);
-    let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
+    let file = read(args, grammar, &format!("{verb} {}", edit_args.names.join(" ")))?;
     ignored_lines::ensure_list_is_read(args, &file.conf, plugins_key(grammar))?;
     names::ensure_not_only_bundled(args, &file.conf, &change.remove)?;
 
     // An agent may have added a directory below /opt/kctl to `lua_package_path`. The editor removes
-    // that entry unless the change names it as `link_dir`.
+    // that entry unless the change names it as `link_dir`, so pass the present one along.
     let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
     let change = ConfChange {
         link_dir: file.conf.link_dir(&managed_path),
@@ -117,7 +115,7 @@ fn edit(printer: &Printer, verb: &str, edit: &ConfEditArgs, change: ConfChange) 
         plugins: new_conf.plugins().map_err(to_error)?,
         changed,
         written: changed && !dry_run,
-        diff: diff(
+        diff: line_diff::diff(
             &String::from_utf8_lossy(&file.text),
             &String::from_utf8_lossy(&text),
         ),
@@ -125,20 +123,22 @@ fn edit(printer: &Printer, verb: &str, edit: &ConfEditArgs, change: ConfChange) 
     };
 
     warn(&output.warnings);
-    printer.print_value(&output, &output.conf, || {
-        let what = if output.written {
-            "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
-        } else if output.changed {
-            "would be edited (nothing was written)"
-        } else {
-            "needs no change"
-        };
-        format!(
-            "{}✔ {} {what}\n",
-            prefix_lines("", &output.diff),
-            output.conf
-        )
-    })
+    printer.print_value(&output, &output.conf, || describe_edit(&output))
+}
+
+fn describe_edit(output: &ConfEditOutput) -> String {
+    let what = if output.written {
+        "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
+    } else if output.changed {
+        "would be edited (nothing was written)"
+    } else {
+        "needs no change"
+    };
+    format!(
+        "{}✔ {} {what}\n",
+        prefix_lines("", &output.diff),
+        output.conf
+    )
 }
 
 /// Chooses the file's syntax, which depends on the version of Kong.
@@ -209,67 +209,4 @@ fn conf_error(error: Failure, conf: &Path) -> CliError {
         format!("nothing was changed; kctl conf get --conf {conf}")
     };
     CliError::Fault(Fault::new(error.code, error.message).hint(hint))
-}
-
-/// Lists the lines that differ, with their numbers: `12 - old`, `12 + new`.
-fn diff(old: &str, new: &str) -> Vec<String> {
-    let old: Vec<&str> = old.lines().collect();
-    let new: Vec<&str> = new.lines().collect();
-    let mut old_index = 0;
-    let mut new_index = 0;
-    let mut lines = Vec::new();
-    while old_index < old.len() || new_index < new.len() {
-        if old.get(old_index) == new.get(new_index) {
-            old_index += 1;
-            new_index += 1;
-            continue;
-        }
-
-        let (removed, added) = find_next_common_line(&old[old_index..], &new[new_index..]);
-        for _ in 0..removed {
-            lines.push(format!("{:>5} - {}", old_index + 1, old[old_index]));
-            old_index += 1;
-        }
-        for _ in 0..added {
-            lines.push(format!("{:>5} + {}", new_index + 1, new[new_index]));
-            new_index += 1;
-        }
-    }
-    lines
-}
-
-/// Returns the indexes in `old` and `new` of the nearest line that both have, else their ends.
-fn find_next_common_line(old: &[&str], new: &[&str]) -> (usize, usize) {
-    for distance in 1..DIFF_LOOKAHEAD {
-        for removed in 0..=distance {
-            let added = distance - removed;
-            if removed < old.len() && old.get(removed) == new.get(added) {
-                return (removed, added);
-            }
-        }
-    }
-    (old.len(), new.len())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_lines_that_differ_are_shown() {
-        let trimmed_diff = |old, new| {
-            diff(old, new)
-                .iter()
-                .map(|l| l.trim().to_owned())
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(trimmed_diff("a\nb\nc\n", "a\nx\nc\n"), ["2 - b", "2 + x"]);
-        assert_eq!(trimmed_diff("a\nc\n", "a\nb\nc\n"), ["2 + b"]);
-        assert_eq!(trimmed_diff("a\nb\n", "a\n"), ["2 - b"]);
-        assert_eq!(
-            trimmed_diff("a\n\nb\n\n", "a\n\nb,x\n\n"),
-            ["3 - b", "3 + b,x"]
-        );
-        assert!(trimmed_diff("a\n", "a\n").is_empty());
-    }
 }

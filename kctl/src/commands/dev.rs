@@ -17,6 +17,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::runtime::Poller;
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +40,7 @@ pub async fn run(args: DevArgs) -> Outcome {
 }
 
 async fn make_plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
+    // Without `--kong` and `--pg`, the nodes run kctl's imitation of Kong.
     let kong = match (&args.kong, &args.pg) {
         (Some(bin), Some(server)) => {
             Some((std::fs::canonicalize(bin)?, Database::create(server).await?))
@@ -63,7 +65,8 @@ async fn make_plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
 async fn run_supervisor(dir: &Path) -> Outcome {
     let plan = Plan::load(dir)?;
     std::fs::write(dir.join("dev.pid"), std::process::id().to_string())?;
-    // `kctl dev --detach` has reserved the ports, but ends once the cluster is up.
+    // `kctl dev --detach` has reserved the ports, but ends once the cluster is up. This process
+    // reserves them from then on.
     tokio::spawn(ports::take_over(plan.ports()));
 
     let shutdown = CancellationToken::new();
@@ -122,28 +125,35 @@ async fn run_detached(args: &DevArgs) -> Outcome {
 
 async fn down(dir: &Path) -> Outcome {
     let plan = Plan::load(dir)?;
-    let pid = std::fs::read_to_string(dir.join("dev.pid"))
-        .ok()
-        .and_then(|t| t.trim().parse().ok());
-    if let Some(pid) = pid.and_then(rustix::process::Pid::from_raw)
-        && rustix::process::kill_process(pid, rustix::process::Signal::TERM).is_ok()
-    {
-        // The supervisor deletes the file once all processes have ended.
-        let has_exited =
-            || !dir.join("dev.pid").exists() || rustix::process::test_kill_process(pid).is_err();
-        let poller = Poller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
-        if !poller.until(has_exited).await {
-            return Err(Fault::new(
-                Code::DEV_STUCK,
-                "the supervisor did not stop within 60 seconds",
-            )
-            .hint(format!("see {}", dir.join("log").display()))
-            .into());
-        }
-    }
+    stop_supervisor(dir).await?;
     plan.clean_up()?;
     eprintln!("✔ down");
     Ok(())
+}
+
+/// Sends SIGTERM to the supervisor and waits for its end. Does nothing if none runs.
+async fn stop_supervisor(dir: &Path) -> Result<(), Fault> {
+    let pid_file = dir.join("dev.pid");
+    let Some(pid) = read_pid(&pid_file) else {
+        return Ok(());
+    };
+    if kill_process(pid, Signal::TERM).is_err() {
+        return Ok(());
+    }
+
+    // The supervisor deletes the file once all processes have ended.
+    let has_exited = || !pid_file.exists() || test_kill_process(pid).is_err();
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
+    if poller.until(has_exited).await {
+        return Ok(());
+    }
+    let message = "the supervisor did not stop within 60 seconds";
+    Err(Fault::new(Code::DEV_STUCK, message).hint(format!("see {}", dir.join("log").display())))
+}
+
+fn read_pid(file: &Path) -> Option<Pid> {
+    let text = std::fs::read_to_string(file).ok()?;
+    Pid::from_raw(text.trim().parse().ok()?)
 }
 
 async fn run_in_foreground(args: &DevArgs) -> Outcome {

@@ -77,38 +77,17 @@ async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
 
 fn table(groups: &[GroupView]) -> Table {
     let row = |group: &GroupView| {
-        let changes = match (&group.hold, group.open, &group.opens_at) {
-            (Some(hold), ..) if hold.reason.is_empty() => "⏸ held".into(),
-            (Some(hold), ..) => format!("⏸ held: {}", hold.reason),
-            (None, true, _) => "✔ now".into(),
-            (None, false, opens) => format!("◷ from {}", format_time(opens.as_ref())),
-        };
         let windows = if group.windows.is_empty() {
             "always".into()
         } else {
             group.windows.join("; ")
         };
-        let nodes = match group.expected_nodes {
-            // No number is expected.
-            0 => group.nodes.to_string(),
-            expected if expected == group.nodes => format!("{expected} as expected"),
-            expected => format!("✖ {} of {expected}", group.nodes),
-        };
-        let configs = match group.configs {
-            0 => "0".into(),
-            count => format!("{count}, drift: {}", group.config_drift),
-        };
-        let configs = if group.own_config {
-            format!("{configs}, in files")
-        } else {
-            configs
-        };
         vec![
             group.name.clone(),
-            nodes,
+            describe_nodes(group),
             group.plugins.to_string(),
-            configs,
-            changes,
+            describe_configs(group),
+            describe_when_changeable(group),
             windows,
         ]
     };
@@ -123,4 +102,36 @@ fn table(groups: &[GroupView]) -> Table {
         ],
         groups.iter().map(row),
     )
+}
+
+/// The number of nodes, compared with that of `--expect-nodes` if the group has one.
+fn describe_nodes(group: &GroupView) -> String {
+    match group.expected_nodes {
+        0 => group.nodes.to_string(),
+        expected if expected == group.nodes => format!("{expected} as expected"),
+        expected => format!("✖ {} of {expected}", group.nodes),
+    }
+}
+
+fn describe_configs(group: &GroupView) -> String {
+    let configs = match group.configs {
+        0 => "0".into(),
+        count => format!("{count}, drift: {}", group.config_drift),
+    };
+    // With `--own-config`, kctl edits the declarative files of nodes without a database.
+    if group.own_config {
+        format!("{configs}, in files")
+    } else {
+        configs
+    }
+}
+
+/// A hold stops all changes. Without one, they wait for an open maintenance window.
+fn describe_when_changeable(group: &GroupView) -> String {
+    match &group.hold {
+        Some(hold) if hold.reason.is_empty() => "⏸ held".into(),
+        Some(hold) => format!("⏸ held: {}", hold.reason),
+        None if group.open => "✔ now".into(),
+        None => format!("◷ from {}", format_time(group.opens_at.as_ref())),
+    }
 }

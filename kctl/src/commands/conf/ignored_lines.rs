@@ -42,11 +42,16 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
             .hint(format!("nothing was changed; kctl conf get --conf {path}"))
             .into());
     }
-    // Whether Kong reads `custom_plugins` depends on its version, so only a missing `--kong` leaves
-    // a doubt.
+    ensure_version_is_clear(args, kong_conf, key)
+}
+
+/// Fails if the file has its plugins in `custom_plugins`, and `--kong` is missing. Only a Kong
+/// before 1.0 reads that setting, so kctl cannot tell which list to edit.
+fn ensure_version_is_clear(args: &ConfFileArgs, kong_conf: &KongConf, key: &str) -> Outcome {
     if args.kong.is_some() {
         return Ok(());
     }
+    let path = args.conf.display();
     match merge_custom_plugins(kong_conf, key) {
         None => Ok(()),
         Some(names) => Err(CliError::usage(
@@ -105,8 +110,8 @@ pub fn generated_file_warning(conf: &Path) -> Option<String> {
     })
 }
 
-/// Merges `custom_plugins` into the list of `key`. `None` if this Kong still reads
-/// `custom_plugins`, or if that adds no name.
+/// The value to suggest for `key` in place of `custom_plugins`: `custom_plugins = a` becomes
+/// `bundled,a`. `None` if this Kong still reads `custom_plugins`, or if that adds no name.
 fn merge_custom_plugins(kong_conf: &KongConf, key: &str) -> Option<String> {
     let custom = kong_conf.get(CUSTOM_PLUGINS)?;
     if key == CUSTOM_PLUGINS || kong_conf.reads_plugins_from(CUSTOM_PLUGINS) {
@@ -114,6 +119,7 @@ fn merge_custom_plugins(kong_conf: &KongConf, key: &str) -> Option<String> {
     }
 
     let plugins = kong_conf.get(key);
+    // The names that `key` must list once the setting `custom_plugins` is gone.
     let names = names_without_custom_plugins(plugins.as_deref(), &custom);
     // The default list has one name, `bundled`.
     let former_count = plugins

@@ -69,6 +69,13 @@ impl Members {
         self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Makes the next request try `url` first. The other URLs keep their order.
+    fn move_to_front(&self, url: &str) {
+        let mut urls = self.urls();
+        let (front, back): (Vec<_>, Vec<_>) = urls.drain(..).partition(|other| other == url);
+        urls.extend(front.into_iter().chain(back));
+    }
+
     async fn refresh(&self) -> Result<(), Fault> {
         let cluster = query::get_cluster(&self.client).await?;
         *self.urls() = list_dashboard_urls(&self.client.context.endpoints, &cluster.members);
@@ -77,8 +84,9 @@ impl Members {
 
     pub async fn forward(&self, head: &Parts, body: Bytes) -> Result<Response, Fault> {
         let response = self.try_each(head, &body).await;
-        // The known members may all have been replaced. Fetch the list again, and repeat a read.
-        if response.is_err() && head.method != Method::POST && self.refresh().await.is_ok() {
+        let is_failed_read = response.is_err() && head.method != Method::POST;
+        // The known members may all have been replaced, so try again with a new list.
+        if is_failed_read && self.refresh().await.is_ok() {
             return self.try_each(head, &body).await;
         }
         response
@@ -106,8 +114,7 @@ impl Members {
                     unavailable = Some(response);
                 }
                 Ok(response) => {
-                    // Ask this member first next time.
-                    self.urls().sort_by_key(|other| *other != url);
+                    self.move_to_front(&url);
                     return Ok(response);
                 }
                 Err(why) if is_read => failures.push(format!("{url}: {why}")),
@@ -159,6 +166,7 @@ impl Members {
             headers.remove(name);
         }
         headers.extend(self.credentials.clone());
+        // `https://host:7102` splits into `https:`, an empty part, and `host:7102`.
         let host_and_port = url.split('/').nth(2);
         if let Some(Ok(host)) = host_and_port.map(HeaderValue::from_str) {
             headers.insert(header::HOST, host);
@@ -184,7 +192,7 @@ async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
     // A machine that loses power closes no connection. Ending the stream makes the page reconnect,
     // to another member.
     let chunks = Body::new(body).into_data_stream().timeout(IDLE_TIMEOUT);
-    let chunks = chunks.map(|chunk| chunk.map_err(axum::Error::new).and_then(|chunk| chunk));
+    let chunks = chunks.map(|chunk| chunk.unwrap_or_else(|elapsed| Err(axum::Error::new(elapsed))));
     Ok(Response::from_parts(head, Body::from_stream(chunks)))
 }
 
@@ -208,15 +216,20 @@ fn list_dashboard_urls(endpoints: &[String], members: &[MemberView]) -> Vec<Stri
         .iter()
         .filter(|member| !member.http.is_empty())
         .collect();
-    // The leader first, unreachable members last.
-    members.sort_by_key(|member| {
-        (
-            member.state != MemberState::Leader,
-            member.state == MemberState::Unreachable,
-        )
-    });
+    members.sort_by_key(|member| rank(member));
     urls.extend(members.into_iter().map(|member| member.http.clone()));
     urls
+}
+
+/// The leader comes first, unreachable members last.
+fn rank(member: &MemberView) -> u8 {
+    if member.state == MemberState::Leader {
+        0
+    } else if member.state == MemberState::Unreachable {
+        2
+    } else {
+        1
+    }
 }
 
 /// How far a member's HTTP port is above its gRPC port.

@@ -33,6 +33,11 @@ impl Connected<IncomingStream<'_, TcpListener>> for Peer {
     }
 }
 
+/// Reads the uid from the socket's line. For user 1000, from 127.0.0.1:50000 to 127.0.0.1:8080:
+///
+/// ```text
+/// 3: 0100007F:C350 0100007F:1F90 01 00000000:00000000 00:00000000 00000000  1000 …
+/// ```
 fn find_socket_owner(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
     let hex = |end: SocketAddrV4| {
         format!(

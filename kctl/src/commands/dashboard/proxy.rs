@@ -167,10 +167,7 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
         return Ok(());
     }
 
-    let is_api = head.uri.path().trim_start_matches('/').split('/').next() == Some("api");
-    let is_form = header_text(&head.headers, header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.starts_with(FORM_CONTENT_TYPE));
-    if head.method != Method::POST || is_api || !is_form {
+    if !is_dashboard_form(head) {
         return Err(Rejection::new(
             StatusCode::METHOD_NOT_ALLOWED,
             Code::METHOD_NOT_ALLOWED,
@@ -179,15 +176,7 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
         ));
     }
 
-    // A page on another local port is the same site, so its forms carry the cookie. `Origin` is
-    // only the fallback: under the members' referrer policy, browsers send `null` even for the
-    // dashboard's own forms.
-    let is_same_origin = match header_text(&head.headers, "sec-fetch-site") {
-        Some(site) => site == "same-origin",
-        None => header_text(&head.headers, header::ORIGIN)
-            .is_none_or(|origin| origin == format!("http://{host}")),
-    };
-    if !is_same_origin {
+    if !is_same_origin(&head.headers, host) {
         return Err(Rejection::new(
             StatusCode::FORBIDDEN,
             Code::FORM_OUTDATED,
@@ -196,4 +185,28 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
         ));
     }
     Ok(())
+}
+
+/// Whether the request posts an HTML form to a page of the dashboard, and not to the members' API.
+fn is_dashboard_form(head: &Parts) -> bool {
+    let first_segment = head.uri.path().trim_start_matches('/').split('/').next();
+    if head.method != Method::POST || first_segment == Some("api") {
+        return false;
+    }
+    header_text(&head.headers, header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.starts_with(FORM_CONTENT_TYPE))
+}
+
+/// Whether a page of this proxy has sent the request. The cookie does not prove that: browsers also
+/// send it with a form from another port of this machine.
+fn is_same_origin(headers: &HeaderMap, host: &str) -> bool {
+    if let Some(site) = header_text(headers, "sec-fetch-site") {
+        return site == "same-origin";
+    }
+    // `Origin` is only the fallback. The members set a referrer policy that makes browsers send
+    // `Origin: null` even for the dashboard's own forms.
+    match header_text(headers, header::ORIGIN) {
+        Some(origin) => origin == format!("http://{host}"),
+        None => true,
+    }
 }

@@ -134,7 +134,7 @@ async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Fin
     findings
 }
 
-/// All problems that the overview shows, the worst first.
+/// All problems in the status of the cluster, errors before warnings.
 pub fn list_findings(view: &StatusView) -> Vec<Finding> {
     let mut findings: Vec<Finding> = attention::find_problems(view)
         .into_iter()
@@ -186,6 +186,7 @@ fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
         let mut finding = group[0].clone();
         if finding.node.is_some() {
             let nodes: Vec<&str> = group.iter().filter_map(|f| f.node.as_deref()).collect();
+            // The field is only printed from here on, so it can hold a list such as `a, b, c`.
             finding.node = Some(attention::join_names(&nodes));
         }
         merged.push(finding);

@@ -109,7 +109,8 @@ async fn repair_in_rounds(
         let repairs = match confirm_repairs(repairable, args.yes) {
             Ok(repairs) => repairs,
             Err(error) if round == 0 => return Err(error),
-            // Earlier rounds have made repairs, which the command still has to report.
+            // kctl could not ask for consent. Stop without an error, so that the command still
+            // reports the repairs of earlier rounds.
             Err(_) => break,
         };
         if repairs.is_empty() {
@@ -172,18 +173,19 @@ async fn examine(location: &KongLocation) -> Diagnosis {
 
 /// Selects the findings that kctl can repair. Migrations run only with `--migrations`.
 fn select_repairable(findings: &[Finding], migrations: bool) -> Vec<Finding> {
-    findings
-        .iter()
-        .filter_map(|finding| match finding.repair.as_ref()? {
+    let mut repairable = Vec::new();
+    for finding in findings {
+        match &finding.repair {
             // With `--migrations` the user has consented, so kctl does not ask again.
-            Repair::Migrate if migrations => Some(Finding {
+            Some(Repair::Migrate) if migrations => repairable.push(Finding {
                 asks: false,
                 ..finding.clone()
             }),
-            Repair::Migrate => None,
-            _ => Some(finding.clone()),
-        })
-        .collect()
+            Some(Repair::Migrate) | None => {}
+            Some(_) => repairable.push(finding.clone()),
+        }
+    }
+    repairable
 }
 
 /// The first `kong` in PATH, or where packages put it.

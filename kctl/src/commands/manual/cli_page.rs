@@ -131,12 +131,21 @@ pub fn render() -> String {
         text += &format!("| `{variable}` | {} | {meaning} |\n", readers.join(", "));
     }
 
+    text += &render_common_options(&commands);
+    for (name, command) in &commands {
+        text += &describe_command(name, command);
+    }
+    text
+}
+
+/// The tables of the options that all commands have, and of those that several share.
+fn render_common_options(commands: &[(String, Command)]) -> String {
     let kctl = Cli::command();
     let global: Vec<_> = kctl
         .get_arguments()
         .filter(|arg| arg.is_global_set())
         .collect();
-    text += &format!("\n## Options of all commands\n\n{}", render_table(&global));
+    let mut text = format!("\n## Options of all commands\n\n{}", render_table(&global));
     // Each set of shared options gets one table, taken from the first command that has the set.
     for shared in &*SHARED {
         let args = commands
@@ -148,10 +157,6 @@ pub fn render() -> String {
             shared.title,
             render_table(&args.unwrap_or_default())
         );
-    }
-
-    for (name, command) in &commands {
-        text += &describe_command(name, command);
     }
     text
 }

@@ -36,8 +36,9 @@ impl SharedOptions {
 
     /// Whether `command` has `arg` from these shared options.
     ///
-    /// clap makes a group for each struct, but leaves it empty if the struct flattens another. So
-    /// the group only shows that `command` has the struct, and the argument is compared by id.
+    /// clap adds an `ArgGroup` to a command for each flattened struct. But that group lists no
+    /// arguments if the struct flattens another. So this checks that `command` has the group, and
+    /// looks for the argument in the template.
     fn contains(&self, command: &Command, arg: &Arg) -> bool {
         let struct_id = self.template.get_groups().next().map(ArgGroup::get_id);
         let command_has_struct = command
@@ -124,13 +125,16 @@ fn format_option(arg: &Arg) -> String {
     let Some(long) = arg.get_long() else {
         return value_name(arg);
     };
-    let optional = arg
+    if !arg.get_action().takes_values() {
+        return format!("--{long}");
+    }
+    let is_value_optional = arg
         .get_num_args()
         .is_some_and(|range| range.min_values() == 0);
-    match (arg.get_action().takes_values(), optional) {
-        (false, _) => format!("--{long}"),
-        (true, false) => format!("--{long} {}", value_name(arg)),
-        (true, true) => format!("--{long}[={}]", value_name(arg)),
+    if is_value_optional {
+        format!("--{long}[={}]", value_name(arg))
+    } else {
+        format!("--{long} {}", value_name(arg))
     }
 }
 
@@ -183,29 +187,23 @@ fn describe_meaning(arg: &Arg) -> String {
         .iter()
         .any(|value| !matches!(value.get_name(), "true" | "false"));
     if arg.get_action().takes_values() && has_choices {
-        let describe_value = |value: &PossibleValue| match value.get_help() {
-            Some(help) => format!(
-                "`{}` ({})",
-                value.get_name(),
-                escape_cell(&escape_markup(&help.to_string()))
-            ),
-            None => format!("`{}`", value.get_name()),
-        };
-        text += match text.as_str() {
+        let separator = match text.as_str() {
             "" => "",
             sentence if sentence.ends_with('.') => " ",
             _ => ". ",
         };
-        text += &format!(
-            "One of {}",
-            values
-                .iter()
-                .map(describe_value)
-                .collect::<Vec<_>>()
-                .join(", ")
-        );
+        let choices: Vec<_> = values.iter().map(describe_choice).collect();
+        text += &format!("{separator}One of {}", choices.join(", "));
     }
     text
+}
+
+fn describe_choice(value: &PossibleValue) -> String {
+    let name = value.get_name();
+    match value.get_help() {
+        Some(help) => format!("`{name}` ({})", escape_cell(&escape_markup(&help.to_string()))),
+        None => format!("`{name}`"),
+    }
 }
 
 /// Escapes `<` outside code spans, where it would start markup.

@@ -15,32 +15,17 @@ use crate::output::{
 use crate::progress::render_traffic_table;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
+    // How many nodes a list may name.
     let limit = printer.limit();
     let mut out = describe_heading(view);
-
-    let row = |step: &StepView| {
-        let wave = if step.wave > 0 {
-            step.wave.to_string()
-        } else {
-            "-".into()
-        };
-        vec![
-            step.name.clone(),
-            wave,
-            with_symbol(&step.phase),
-            describe_nodes(step, limit),
-        ]
-    };
-    out.push_str(&render_table(&build_table(
-        &["STEP", "WAVE", "PHASE", "NODES"],
-        view.steps.iter().map(row),
-    )));
+    out.push_str(&render_steps(view, limit));
     if let Some(summary) = rehearsal_text::summarize(view) {
         out.push_str(&format!("{summary}\n"));
         out.push_str(&prefix_lines("  ", rehearsal_text::list_findings(view)));
     }
     out.push_str(&render_traffic_table(view));
 
+    // The operation continues without an excused node.
     for excuse in sort_naturally(&view.excused, |excuse| &excuse.node)
         .into_iter()
         .take(limit)
@@ -55,16 +40,16 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     }
     out.push_str(&describe_waits(&view.waiting_on, limit));
 
-    let mut list_lengths = view
-        .steps
-        .iter()
-        .map(|step| step.nodes.len())
-        .chain([view.excused.len(), view.waiting_on.len()]);
-    let is_any_list_shortened = list_lengths.any(|length| length > limit);
-    if is_any_list_shortened {
+    if has_shortened_list(view, limit) {
         out.push_str("this is a summary; -o wide names every node\n");
     }
     out
+}
+
+fn has_shortened_list(view: &OperationView, limit: usize) -> bool {
+    view.steps.iter().any(|step| step.nodes.len() > limit)
+        || view.excused.len() > limit
+        || view.waiting_on.len() > limit
 }
 
 /// The symbol of its phase. An operation that left nodes out gets no ✔.
@@ -105,6 +90,26 @@ fn describe_heading(view: &OperationView) -> String {
         out.push_str(&format!("✖ {} {}\n", error.code, error.message));
     }
     out
+}
+
+fn render_steps(view: &OperationView, limit: usize) -> String {
+    let row = |step: &StepView| {
+        let wave = if step.wave > 0 {
+            step.wave.to_string()
+        } else {
+            "-".into()
+        };
+        vec![
+            step.name.clone(),
+            wave,
+            with_symbol(&step.phase),
+            describe_nodes(step, limit),
+        ]
+    };
+    render_table(&build_table(
+        &["STEP", "WAVE", "PHASE", "NODES"],
+        view.steps.iter().map(row),
+    ))
 }
 
 /// The NODES cell of a step: each node with its result, or only counts above `limit`. A step

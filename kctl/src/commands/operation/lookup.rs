@@ -1,5 +1,5 @@
 //! Turns what the user typed into the id of an operation or a batch: a whole id, a plugin's name,
-//! or the start of an id.
+//! or the start of an id. A batch is the set of operations of one command with several plugins.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub async fn resolve(ctx: &CommandContext, argument: &str, purpose: Purpose) -> 
 }
 
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be
-/// called `cafe`.
+/// called `cafe`, which is also valid as the start of an id.
 fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Result<String, Fault> {
     if let Some(newest) = all.iter().find(|view| changes_plugin(view, argument)) {
         if purpose == Purpose::Change && newest.has_ended() {
@@ -70,14 +70,7 @@ fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Res
     }
 
     let prefix = argument.to_ascii_lowercase();
-    let operations = all.iter().map(|view| (view.id.as_str(), summarize(view)));
-    let batches = all
-        .iter()
-        .map(|view| (view.batch.as_str(), "a batch".to_owned()));
-    let candidates = operations
-        .chain(batches)
-        .filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
-    pick_unique(argument, candidates.collect())?.ok_or_else(|| {
+    pick_unique(argument, find_by_prefix(all, &prefix))?.ok_or_else(|| {
         Fault::new(
             Code::OPERATION_NOT_FOUND,
             format!("there is no operation {argument:?}"),
@@ -87,6 +80,21 @@ fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Res
              or at least {MIN_PREFIX} characters of an id from kctl operation list"
         ))
     })
+}
+
+/// The ids of operations and batches that start with `prefix`, each with its description.
+fn find_by_prefix<'a>(all: &'a [OperationView], prefix: &str) -> BTreeMap<&'a str, String> {
+    if prefix.len() < MIN_PREFIX {
+        return BTreeMap::new();
+    }
+    let operations = all.iter().map(|view| (view.id.as_str(), summarize(view)));
+    let batches = all
+        .iter()
+        .map(|view| (view.batch.as_str(), "a batch".to_owned()));
+    operations
+        .chain(batches)
+        .filter(|(id, _)| id.starts_with(prefix))
+        .collect()
 }
 
 fn changes_plugin(view: &OperationView, plugin: &str) -> bool {

@@ -21,6 +21,9 @@ use crate::progress::{self, verdict};
 
 const NO_NOTE: &str = "";
 
+/// Words the result for one plugin; see [`finish`].
+type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> String;
+
 /// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
 /// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
 ///
@@ -63,40 +66,51 @@ pub async fn finish(
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
         .print_report(&output, &resource_names(plugins), || {
-            let mut results = Vec::new();
-            if is_many(unchanged_plugins.len()) {
-                results.push(format!(
-                    "✔ nothing to do for {}.\n",
-                    join_names(&unchanged_plugins)
-                ));
-            } else {
-                results.extend(
-                    unchanged_plugins
-                        .iter()
-                        .map(|plugin| describe_success(plugin, None, NO_NOTE)),
-                );
-            }
-
-            let mut successes = Vec::new();
-            for view in &operations {
-                if progress::has_stopped(view) {
-                    // The removal has paused after the step that `--step` named.
-                    results.push(summary::describe_stopped_removal(view));
-                } else if view.phase == Phase::Succeeded {
-                    successes.push((view, notes_by_id.get(&view.id).copied().unwrap_or_default()));
-                }
-            }
-            // A success that left nodes out needs its own line, so it rules out the summary.
-            if is_many(successes.len()) && successes.iter().all(|(view, _)| !view.partial) {
-                results.push(describe_many(&successes));
-            } else {
-                for (view, note) in successes {
-                    results.push(describe_success(&view.plugins.join(" "), Some(view), note));
-                }
-            }
-            results.concat()
+            describe_unchanged(&unchanged_plugins, &describe_success)
+                + &describe_operations(&operations, &notes_by_id, &describe_success, &describe_many)
         })?;
     verdict::ensure_all_succeeded(&ctx.client, &operations)
+}
+
+/// Words the result for the plugins that needed no operation.
+fn describe_unchanged(plugins: &[&String], describe_success: DescribeSuccess<'_>) -> String {
+    if is_many(plugins.len()) {
+        return format!("✔ nothing to do for {}.\n", join_names(plugins));
+    }
+    plugins
+        .iter()
+        .map(|plugin| describe_success(plugin, None, NO_NOTE))
+        .collect()
+}
+
+/// Words the results of the operations, except failures: those become the command's error.
+fn describe_operations(
+    operations: &[OperationView],
+    notes_by_id: &BTreeMap<&String, &str>,
+    describe_success: DescribeSuccess<'_>,
+    describe_many: &dyn Fn(&[summary::Success<'_>]) -> String,
+) -> String {
+    let mut text = String::new();
+    let mut successes = Vec::new();
+    for view in operations {
+        if progress::has_stopped(view) {
+            // This is a removal, and it has paused after the step that `--step` named.
+            text += &summary::describe_stopped_removal(view);
+        } else if view.phase == Phase::Succeeded {
+            let note = notes_by_id.get(&view.id).copied().unwrap_or(NO_NOTE);
+            successes.push((view, note));
+        }
+    }
+
+    // A summary would hide that an operation has left nodes out.
+    let has_left_nodes_out = successes.iter().any(|(view, _)| view.partial);
+    if is_many(successes.len()) && !has_left_nodes_out {
+        return text + &describe_many(&successes);
+    }
+    for (view, note) in successes {
+        text += &describe_success(&view.plugins.join(" "), Some(view), note);
+    }
+    text
 }
 
 /// The output for `-o name`.

@@ -37,27 +37,29 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
         kong: args.kong,
         may_ask: false,
     };
-    let new_lock = source::add_dependencies(&mut fetched, &mut plugins, &destination).await?;
+    // With `--lock`, this is the new content of that file.
+    let lock_file = source::add_dependencies(&mut fetched, &mut plugins, &destination).await?;
     plugins.iter().try_for_each(ensure_packable)?;
 
-    let mut lock = fetched.lock();
-    let files = read_rock_files(&fetched, &mut lock.rocks)?;
+    // The bundle always lists its rocks, in the format of a lock.
+    let mut manifest = fetched.lock();
+    let files = read_rock_files(&fetched, &mut manifest.rocks)?;
 
     let first = &fetched.rocks[0].entry;
     let default_name = format!("{}-{}.bundle.tar", first.name, first.version);
     let extension = args.file.as_ref().and_then(|file| file.extension());
     let is_gzip = extension.is_some_and(|e| e == "gz" || e == "tgz");
-    let bytes = bundle::write(&lock, files, is_gzip)?;
+    let bytes = bundle::write(&manifest, files, is_gzip)?;
     let file = file::write_output(args.file, default_name.into(), &bytes)?;
-    if let Some(new_lock) = &new_lock {
-        new_lock.save()?;
+    if let Some(lock_file) = &lock_file {
+        lock_file.save()?;
     }
 
     let output = BundleOutput {
         file,
         size: bytes.len(),
         sha256: Digest::of(&bytes),
-        rocks: lock.rocks,
+        rocks: manifest.rocks,
     };
     let file = output.file.display().to_string();
     printer.print_value(&output, &file, || {
@@ -71,7 +73,7 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     })
 }
 
-/// Reads the downloaded rocks, and updates their file names and digests in the lock. These change
+/// Reads the downloaded rocks, and updates their file names and digests in `entries`. These change
 /// where a rockspec and its sources have become one source rock.
 fn read_rock_files(fetched: &FetchedSources, entries: &mut [LockedRock]) -> Outcome<bundle::Files> {
     let mut files = bundle::Files::new();

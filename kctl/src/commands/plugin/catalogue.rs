@@ -42,7 +42,7 @@ async fn list_releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseVi
 }
 
 /// Finds the release with this version. Errors count as "not found", because an older leader does
-/// not know the request; the upload then reports a conflict.
+/// not know the request. If the version is taken after all, a later upload reports the conflict.
 pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
     list_releases(ctx, name)
         .await
@@ -90,33 +90,24 @@ pub async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<Re
 /// The plugin in the default group, else in the other groups if they agree on its release.
 fn find_in_any_group(mut plugins: Vec<PluginView>, name: &str) -> Result<PluginView, Fault> {
     plugins.retain(|plugin| plugin.name == name);
-    // The default group comes first, because `false` sorts before `true`.
-    plugins.sort_by_key(|plugin| plugin.group != "default");
-    match plugins.first() {
-        None => Err(Fault::new(
-            Code::PLUGIN_NOT_INSTALLED,
-            format!("{name} is not installed in any group"),
-        )
-        .hint(format!(
-            "kctl plugin list; for a removed plugin, name its version: {name}@VERSION"
-        ))),
-        Some(first)
-            if first.group == "default" || plugins.iter().all(|p| p.digest == first.digest) =>
-        {
-            Ok(first.clone())
-        }
-        Some(_) => {
-            let versions: Vec<_> = plugins
-                .iter()
-                .map(|p| format!("{} in {}", p.version, p.group))
-                .collect();
-            Err(Fault::new(
-                Code::GROUP_AMBIGUOUS,
-                format!("{name} is {}", versions.join(", ")),
-            )
-            .hint(format!(
-                "add --group GROUP, or name the version: {name}@VERSION"
-            )))
-        }
+    if let Some(plugin) = plugins.iter().find(|plugin| plugin.group == "default") {
+        return Ok(plugin.clone());
     }
+    let Some(first) = plugins.first() else {
+        let message = format!("{name} is not installed in any group");
+        let hint =
+            format!("kctl plugin list; for a removed plugin, name its version: {name}@VERSION");
+        return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(hint));
+    };
+    if plugins.iter().all(|plugin| plugin.digest == first.digest) {
+        return Ok(first.clone());
+    }
+
+    let versions: Vec<_> = plugins
+        .iter()
+        .map(|plugin| format!("{} in {}", plugin.version, plugin.group))
+        .collect();
+    let message = format!("{name} is {}", versions.join(", "));
+    let hint = format!("add --group GROUP, or name the version: {name}@VERSION");
+    Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint(hint))
 }

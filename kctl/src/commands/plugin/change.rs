@@ -28,11 +28,11 @@ use crate::query::all_nodes;
 pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     // An empty name stands for the default group.
     let group = args.group.clone().unwrap_or_default();
-    let names_only_group = args.group.is_some() && args.nodes.is_empty();
-    let all_nodes = args.all_nodes || args.local || names_only_group;
     let names_nodes = !args.nodes.is_empty();
-    // Both ways to choose the nodes were used, or neither.
-    if all_nodes == names_nodes {
+    let names_only_group = args.group.is_some() && !names_nodes;
+    let all_nodes = args.all_nodes || args.local || names_only_group;
+    let has_exactly_one_target = all_nodes != names_nodes;
+    if !has_exactly_one_target {
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE; \
@@ -103,8 +103,8 @@ pub async fn build_policy(
 /// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
 pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
     match given {
-        // It becomes the id of the operation. The leader plans in the order of ids, so older
-        // operations get a node first.
+        // The id becomes that of the operation, and the leader serves operations in the order of
+        // their ids. A version 7 UUID sorts by time, so older operations get a node first.
         None => Ok(uuid::Uuid::now_v7().to_string()),
         Some(id) => match uuid::Uuid::parse_str(id) {
             Ok(id) => Ok(id.to_string()),
@@ -174,7 +174,8 @@ pub async fn finish(
             .printer
             .print_report(&view, name, || describe_stopped_removal(&view));
     }
-    // After a failure, people get only the explanation. Scripts get the operation as well.
+    // After a failure, `ensure_succeeded` explains it and fails. That is all that people get. With
+    // `-o json`, the report below prints the operation first, and does not use the text of success.
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return verdict::ensure_succeeded(&ctx.client, &view);
     }
@@ -214,12 +215,7 @@ pub async fn follow_rollback(
         OperationView::has_ended,
     )
     .await?;
-    let is_rolled_back_install = evidence::describe_rollback(&view).is_some();
-    // `Compensated` ends an aborted removal that has restored the plugin.
-    let is_restored =
-        view.phase == Phase::Aborted || view.phase == Phase::Compensated || is_rolled_back_install;
-    let has_all_configs_again = view.refused.is_empty();
-    if is_restored && has_all_configs_again {
+    if is_fully_restored(&view) {
         return ctx
             .printer
             .print_report(&view, name, || describe_success(&view));
@@ -229,6 +225,17 @@ pub async fn follow_rollback(
         ctx.printer.print_report(&view, name, String::new)?;
     }
     verdict::ensure_succeeded(&ctx.client, &view)
+}
+
+/// Whether an ended operation has left everything as it was before.
+fn is_fully_restored(view: &OperationView) -> bool {
+    // `refused` has the plugin's configurations that Kong would not take back.
+    if !view.refused.is_empty() {
+        return false;
+    }
+    let is_undone_removal = view.phase == Phase::Compensated;
+    let is_rolled_back_install = evidence::describe_rollback(view).is_some();
+    view.phase == Phase::Aborted || is_undone_removal || is_rolled_back_install
 }
 
 /// Warns about the nodes that successful operations changed: checks that kctl could not run there,
@@ -245,15 +252,7 @@ pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[Operati
         Code::NODE_ALREADY_BROKEN,
         Code::MIGRATIONS_NOT_OURS,
     ];
-    let steps = operations
-        .iter()
-        .filter(|view| view.phase == Phase::Succeeded)
-        .flat_map(|view| &view.steps);
-    let changed_nodes: BTreeSet<_> = steps
-        .filter(|s| s.name == StepKind::Enable)
-        .flat_map(|s| &s.nodes)
-        .map(|n| &n.node)
-        .collect();
+    let changed_nodes = list_changed_nodes(operations);
     if changed_nodes.is_empty() {
         return;
     }
@@ -276,4 +275,16 @@ pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[Operati
     for (message, nodes) in nodes_by_warning {
         note!("▲ {}: {message}", join_names(&nodes));
     }
+}
+
+/// The nodes in the `Enable` steps of the successful operations, where Kong has loaded a release.
+fn list_changed_nodes(operations: &[OperationView]) -> BTreeSet<&String> {
+    operations
+        .iter()
+        .filter(|view| view.phase == Phase::Succeeded)
+        .flat_map(|view| &view.steps)
+        .filter(|step| step.name == StepKind::Enable)
+        .flat_map(|step| &step.nodes)
+        .map(|result| &result.node)
+        .collect()
 }

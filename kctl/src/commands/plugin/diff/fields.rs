@@ -72,15 +72,17 @@ impl FieldChange {
             .new
             .as_ref()
             .and_then(|attributes| attributes.get(name));
-        match (self.change, old.or(new)) {
-            (Change::Changed, _) if old == new => None,
-            (Change::Changed, _) => Some(format!(
-                "{name}: {} → {}",
-                format_value(old),
-                format_value(new)
-            )),
-            (_, Some(Value::Bool(false))) if name == "required" => None,
-            (_, value) => Some(format!("{name}: {}", format_value(value))),
+        if matches!(self.change, Change::Changed) {
+            if old == new {
+                return None;
+            }
+            return Some(format!("{name}: {} → {}", format_value(old), format_value(new)));
+        }
+
+        // The field was added or removed, so only one side has a value.
+        match old.or(new) {
+            Some(Value::Bool(false)) if name == "required" => None,
+            value => Some(format!("{name}: {}", format_value(value))),
         }
     }
 }

@@ -161,7 +161,7 @@ impl Dialect {
         let since = |major, minor, patch| version >= KongVersion::new(major, minor, patch);
         let bundled = BUNDLED
             .iter()
-            .filter(|(_, since)| *since <= version.major_minor());
+            .filter(|(_, first_version)| *first_version <= version.major_minor());
         Self {
             version,
             bundled: Arc::new(bundled.map(|(name, _)| (*name).to_owned()).collect()),
@@ -229,10 +229,10 @@ fn grammar(version: KongVersion) -> Grammar {
 }
 
 fn unsupported_reason(version: KongVersion) -> Option<&'static str> {
-    let before = |major, minor, patch| version < KongVersion::new(major, minor, patch);
-    if before(0, 5, 0) {
+    let loses_custom_plugins = KongVersion::new(0, 9, 0)..KongVersion::new(0, 9, 7);
+    if version < KongVersion::new(0, 5, 0) {
         Some("is not supported; the oldest supported version is 0.5")
-    } else if !before(0, 9, 0) && before(0, 9, 7) {
+    } else if loses_custom_plugins.contains(&version) {
         Some(
             "loses `custom_plugins` on the way to nginx and never loads custom plugins; \
              upgrade to 0.9.7 or later",

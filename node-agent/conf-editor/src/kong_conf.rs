@@ -16,6 +16,7 @@ mod list;
 mod lua_path;
 mod names;
 mod nginx;
+mod plugins;
 mod repeated;
 pub mod servers;
 mod splice;
@@ -43,8 +44,8 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// Kong's `lua_package_path` when there is none in `.kong_env`.
 pub const DEFAULT_LUA_PATH: &str = "./?.lua;./?/init.lua;";
 
-/// Marks a line that kctl added. Without the mark, such a line could be a user's who sets Kong's
-/// default on purpose, and removing the last name could not restore the original file.
+/// The comment on each line that kctl adds. kctl deletes such a line once only Kong's default is
+/// left in it, whereas a `plugins = bundled` that the user wrote must stay.
 pub(super) const MARK: &str = "# added by kctl";
 
 /// A change of the file. Names in neither set stay.
@@ -144,8 +145,8 @@ impl KongConf {
             return format!("{key} = {value}");
         };
         let joined = entry.line.joined(&self.text);
-        let before_value = &joined[..entry.raw.start];
-        let after_value = &joined[entry.raw.end..];
+        let before_value = &joined[..entry.value_range.start];
+        let after_value = &joined[entry.value_range.end..];
         let blank: &[u8] = if before_value.ends_with(b"=") {
             b" "
         } else {
@@ -205,22 +206,18 @@ impl KongConf {
         change: &ConfChange,
         managed_path: &ManagedLuaPath,
     ) -> Result<Vec<u8>, Failure> {
-        let expected_plugins = directive::expected_plugins(self, change)?;
+        let expected_plugins = plugins::expected_names(self, change)?;
 
-        // Edit the list of plugins, the Lua path, the nginx settings and the servers in turn.
-        let with_plugins = directive::edit(self, change)?;
+        let with_plugins = plugins::edit(self, change)?;
         let text = lua_path::edit(&with_plugins, change.link_dir.as_deref(), managed_path)?;
         let mut edited = with_plugins.reparse(text)?;
 
-        // The keys that may differ afterwards: kctl's keys both before and after each edit.
-        let mut edited_keys = BTreeSet::from(["lua_package_path".to_owned()]);
-        edited_keys.extend(self.style.lists.all_keys().iter().map(ToString::to_string));
         if let Some(wanted) = &change.nginx {
-            edited_keys.extend(self.own_nginx_keys());
-            edited_keys.extend(wanted.iter().map(|setting| setting.key.clone()));
             edited = nginx::edit(&edited, wanted)?;
         }
+        let mut edited_keys = self.editable_keys(change);
         if let Some(wanted) = &change.servers {
+            // Both the servers' old keys and their new ones may differ from the original file.
             edited_keys.extend(edited.server_keys());
             edited = servers::edit(edited, wanted, change)?;
             edited_keys.extend(edited.server_keys());
@@ -231,22 +228,28 @@ impl KongConf {
             BTreeSet::from_iter(edited.plugins().unwrap_or_default()) == expected_plugins;
         let has_lua_path = edited.link_dir(managed_path) == change.link_dir
             && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
-        let has_nginx = change.nginx.as_ref().is_none_or(|wanted| {
-            wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx()
-        });
+        let has_nginx = match &change.nginx {
+            Some(wanted) => wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx(),
+            None => true,
+        };
         let keeps_the_rest = edited.parsed.sections == self.parsed.sections
             && edited.settings_except(&edited_keys) == self.settings_except(&edited_keys);
-        if !(has_plugins && has_lua_path && has_nginx && keeps_the_rest) {
-            return Err(Failure::new(
-                Code::CONF_EDIT_UNSAFE,
-                format!(
-                    "the `{}` or `lua_package_path` line is written in a way that cannot be \
-                     changed safely; write it on one line, without a comment after it",
-                    self.style.lists.key_for_new_names()
-                ),
-            ));
+        if has_plugins && has_lua_path && has_nginx && keeps_the_rest {
+            Ok(edited.text)
+        } else {
+            Err(unsafe_edit(self.style.lists.key_for_new_names()))
         }
-        Ok(edited.text)
+    }
+
+    /// The keys that `change` may edit, apart from those of plugin servers.
+    fn editable_keys(&self, change: &ConfChange) -> BTreeSet<String> {
+        let mut keys = BTreeSet::from(["lua_package_path".to_owned()]);
+        keys.extend(self.style.lists.all_keys().iter().map(ToString::to_string));
+        if let Some(wanted) = &change.nginx {
+            keys.extend(self.own_nginx_keys());
+            keys.extend(wanted.iter().map(|setting| setting.key.clone()));
+        }
+        keys
     }
 
     fn settings_except(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
@@ -277,10 +280,15 @@ impl KongConf {
 
     /// Whether the value of `key` is known from the text alone.
     fn is_plain_text(&self, key: &str) -> bool {
-        let is_section = self.parsed.sections.iter().any(|name| name == key);
-        let entry = self.entry(key);
-        !is_section
-            && entry.is_none_or(|entry| !entry.is_transformed && !has_vault_reference(&entry.value))
+        // A section `[key]` replaces the setting of the same name.
+        if self.parsed.sections.iter().any(|name| name == key) {
+            return false;
+        }
+        let Some(entry) = self.entry(key) else {
+            // Kong uses its default.
+            return true;
+        };
+        !entry.is_converted_by_kong && !has_vault_reference(&entry.value)
     }
 }
 
@@ -295,6 +303,14 @@ fn unmanaged(key: &str) -> Failure {
          number, a `#` that this Kong misreads, or a section of that name); change it by hand"
     );
     Failure::new(Code::UNMANAGED_VALUE, message)
+}
+
+fn unsafe_edit(plugins_key: &str) -> Failure {
+    let message = format!(
+        "the `{plugins_key}` or `lua_package_path` line is written in a way that cannot be \
+         changed safely; write it on one line, without a comment after it"
+    );
+    Failure::new(Code::CONF_EDIT_UNSAFE, message)
 }
 
 pub fn too_large() -> Failure {

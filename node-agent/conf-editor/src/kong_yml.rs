@@ -4,6 +4,15 @@
 //! YAML has too many notations for the same value to edit all of them. The editor works on lines.
 //! Before and after the edit, it compares them with the result of a YAML parser. If they differ, it
 //! returns an error and leaves the file to its owner.
+//!
+//! ```text
+//! custom_plugins:
+//!   - my-auth
+//! nginx: |
+//!   http {
+//!     lua_package_path ';;';
+//!   }
+//! ```
 
 mod items;
 mod lines;

@@ -1,4 +1,10 @@
-//! Finds lines that look like settings but that Kong silently ignores.
+//! Finds lines that look like settings but that Kong silently ignores:
+//!
+//! ```text
+//! export KONG_PLUGINS=bundled,my-auth
+//! plugins: bundled,my-auth
+//! log_level debug
+//! ```
 
 use std::ops::Range;
 
@@ -66,10 +72,9 @@ impl KongConf {
 
         let mut settings = Vec::new();
         for (index, line) in top_level.iter().enumerate() {
-            let Some(mut setting) = parse_intended_setting(line.text.trim_ascii()) else {
+            let Some(mut setting) = parse_intended_setting(line) else {
                 continue;
             };
-            setting.lines = line.numbers.clone().collect();
             if setting.value.is_empty() {
                 add_yaml_items(&mut setting, &top_level[index + 1..]);
             }
@@ -96,15 +101,9 @@ fn add_yaml_items(setting: &mut IgnoredSetting, following: &[TextLine]) {
 }
 
 /// The setting that `line` is meant to be, if Kong ignores it.
-fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
-    // Find the first word, and spell it as Kong does.
-    let visible = line.trim_start_matches(is_invisible);
-    let assignment = visible
-        .strip_prefix("export ")
-        .unwrap_or(visible)
-        .trim_start();
-    let word_end = assignment.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)));
-    let (word, after_word) = assignment.split_at(word_end.unwrap_or(assignment.len()));
+fn parse_intended_setting(line: &TextLine) -> Option<IgnoredSetting> {
+    let text = line.text.trim_ascii();
+    let (word, after_word) = split_first_word(text);
     let normalized = word.replace('-', "_").to_ascii_lowercase();
     let key = normalized.strip_prefix("kong_").unwrap_or(&normalized);
     if !looks_like_key(key) {
@@ -112,9 +111,10 @@ fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
     }
 
     let rest = after_word.trim_start();
-    let (why, value) = if let Some(value) = rest.strip_prefix('=') {
+    let (reason, value) = if let Some(value) = rest.strip_prefix('=') {
         // Without a mistake in its key, this is a line that Kong reads.
-        (find_key_mistake(line, word, key)?, value)
+        let mistake = find_key_mistake(text, word, key)?;
+        (mistake, value)
     } else if let Some(value) = rest.strip_prefix(':') {
         (
             "it has a colon instead of `=`",
@@ -128,12 +128,22 @@ fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
 
     let end = grammar::comment_start(value.as_bytes(), Comments::Unescaped).unwrap_or(value.len());
     Some(IgnoredSetting {
-        // The caller fills these in.
-        lines: Vec::new(),
+        lines: line.numbers.clone().collect(),
         key: key.to_owned(),
         value: value[..end].trim().to_owned(),
-        reason: why,
+        reason,
     })
+}
+
+/// Splits a line after its first word, which may follow invisible characters and `export`.
+fn split_first_word(line: &str) -> (&str, &str) {
+    let visible = line.trim_start_matches(is_invisible);
+    let assignment = visible
+        .strip_prefix("export ")
+        .unwrap_or(visible)
+        .trim_start();
+    let word_end = assignment.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)));
+    assignment.split_at(word_end.unwrap_or(assignment.len()))
 }
 
 fn is_invisible(c: char) -> bool {
@@ -146,6 +156,7 @@ fn looks_like_key(word: &str) -> bool {
 
 /// Why Kong does not recognize `word`, the first word of `line`, as `key`; `None` if it does.
 fn find_key_mistake(line: &str, word: &str, key: &str) -> Option<&'static str> {
+    // `key` is `word` in Kong's spelling, and only dropping `KONG_` makes it shorter.
     let has_kong_prefix = key.len() < word.len();
     if line.starts_with('\u{feff}') {
         Some("a byte order mark stands before the key; save the file as UTF-8 without one")

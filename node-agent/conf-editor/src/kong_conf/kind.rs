@@ -8,7 +8,7 @@ use kctl_shared::spec::Failure;
 
 /// Text without a byte order mark is UTF-16 if more than one in this many bytes is a zero…
 const BYTES_PER_ZERO: usize = 8;
-/// …and the zeros on one side outnumber those on the other by this factor.
+/// …and the zeros at odd offsets outnumber those at even ones by this factor, or the reverse.
 const ZERO_IMBALANCE: usize = 8;
 
 /// What a file is instead of a kong.conf.
@@ -52,7 +52,8 @@ fn detect_utf16(text: &[u8]) -> Option<&'static str> {
     if has_byte_order_mark {
         return Some("UTF-16");
     }
-    // Each character of ASCII has a zero on the same side. Zeros on both sides are a damaged file.
+    // In UTF-16, `a` is `61 00` (LE) or `00 61` (BE), so zeros stand either at odd or at even
+    // offsets. A file with zeros at both is damaged, not UTF-16.
     let count_zeros = |from| {
         text.iter()
             .skip(from)

@@ -31,7 +31,7 @@ impl ManagedLuaPath {
         }
     }
 
-    /// Also recognizes the entries of a Lua directory that the agent has left.
+    /// Also recognizes the entries of the agent's previous Lua directory, after that has changed.
     #[must_use]
     pub fn with_former(self, lua_dir: Option<&Path>) -> Self {
         Self {
@@ -126,15 +126,15 @@ fn set_entries(
         return Err(unmanaged(KEY));
     }
 
-    // A setting may continue over several lines. `raw` is the range of its value once they are
-    // joined.
+    // Positions count as if the lines that continue with `\` were joined into one.
     let line = setting.line.joined(&conf.text);
-    let value_start = setting.raw.start;
-    let old_ranges = find_managed_ranges(&line, setting.raw.clone(), managed_path);
+    let value_start = setting.value_range.start;
+    let old_ranges = find_managed_ranges(&line, setting.value_range.clone(), managed_path);
     if let [only_range] = old_ranges.as_slice()
         && only_range.start == value_start
         && line[only_range.clone()] == new_entries
     {
+        // The path already begins with these entries, and has no others of kctl's.
         return Ok(conf.text.clone());
     }
 
@@ -152,7 +152,7 @@ fn remove_entries(conf: &KongConf, managed_path: &ManagedLuaPath) -> Vec<u8> {
         return conf.text.clone();
     }
     let line = setting.line.joined(&conf.text);
-    let old_ranges = find_managed_ranges(&line, setting.raw.clone(), managed_path);
+    let old_ranges = find_managed_ranges(&line, setting.value_range.clone(), managed_path);
     if old_ranges.is_empty() {
         return conf.text.clone();
     }
@@ -181,15 +181,7 @@ fn find_managed_ranges(
             .link_dir_of(&String::from_utf8_lossy(&entry))
             .is_some()
         {
-            let range = if end < value.end {
-                // Include the semicolon after the entry.
-                start..end + 1
-            } else if start > value.start {
-                // The last entry has none, so include the one before it.
-                start - 1..end
-            } else {
-                start..end
-            };
+            let range = with_one_semicolon(start..end, &value);
             match ranges.last_mut() {
                 Some(last) if last.end >= range.start => last.end = range.end,
                 _ => ranges.push(range),
@@ -198,4 +190,16 @@ fn find_managed_ranges(
         start = end + 1;
     }
     ranges
+}
+
+/// Extends the range of `entry` by the semicolon after it, or by the one before it if the entry is
+/// the last in `path`.
+fn with_one_semicolon(entry: Range<usize>, path: &Range<usize>) -> Range<usize> {
+    if entry.end < path.end {
+        entry.start..entry.end + 1
+    } else if entry.start > path.start {
+        entry.start - 1..entry.end
+    } else {
+        entry
+    }
 }

@@ -68,10 +68,13 @@ fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
 
 /// Whether `entry` is a line for nginx that kctl has added.
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
-    // With any value, only a key like `nginx_<block>_<directive>` yields a setting.
-    let any_value = "x";
-    let is_nginx_key = !split_settings(&entry.key, any_value).is_empty();
-    is_nginx_key && conf.is_marked(entry)
+    is_nginx_key(&entry.key) && conf.is_marked(entry)
+}
+
+/// Whether `key` has the form `nginx_<block>_<directive>`. Only such a key parses into settings.
+fn is_nginx_key(key: &str) -> bool {
+    let dummy_value = "x";
+    !split_settings(key, dummy_value).is_empty()
 }
 
 fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
@@ -82,10 +85,10 @@ fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
 }
 
 /// Whether further directives can be appended to the value of this line. That needs a value that is
-/// set, and that Kong uses as written: neither converted (`is_transformed`), nor from a vault.
+/// set, and that Kong uses as written: neither converted to a number or a list, nor from a vault.
 fn can_be_extended(entry: &Entry) -> bool {
     let is_unset = matches!(trimmed_value(entry).as_str(), "" | "NONE");
-    !entry.is_transformed && !has_vault_reference(&entry.value) && !is_unset
+    !entry.is_converted_by_kong && !has_vault_reference(&entry.value) && !is_unset
 }
 
 /// The user's line that would be in effect without ours.
@@ -123,21 +126,7 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
 pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, Failure> {
     let user_settings = conf.users_nginx();
-    for needed in wanted {
-        if let Some(existing) = user_settings
-            .iter()
-            .find(|setting| setting.contradicts(needed))
-        {
-            let message =
-                format!("a plugin needs `{needed}`, but this node's kong.conf has `{existing}`");
-            return Err(Failure::new(Code::NGINX_CONFLICT, message));
-        }
-    }
-    if let Some((one, other)) = find_contradiction(wanted.iter()) {
-        let message =
-            format!("two plugins of this node contradict each other: `{one}` and `{other}`");
-        return Err(Failure::new(Code::NGINX_CONFLICT, message));
-    }
+    check_conflicts(wanted, &user_settings)?;
 
     // Start with all our keys, so that lines which are no longer wanted get deleted.
     let mut additions_by_key: BTreeMap<String, Vec<&NginxSetting>> = conf
@@ -159,6 +148,26 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
         edited = set_own_line(&edited, &key, &additions)?;
     }
     Ok(edited)
+}
+
+/// Fails if a wanted setting contradicts one of the user's, or another wanted one.
+fn check_conflicts(wanted: &BTreeSet<NginxSetting>, user_settings: &BTreeSet<NginxSetting>) -> Result<(), Failure> {
+    for needed in wanted {
+        if let Some(existing) = user_settings
+            .iter()
+            .find(|setting| setting.contradicts(needed))
+        {
+            let message =
+                format!("a plugin needs `{needed}`, but this node's kong.conf has `{existing}`");
+            return Err(Failure::new(Code::NGINX_CONFLICT, message));
+        }
+    }
+    if let Some((one, other)) = find_contradiction(wanted.iter()) {
+        let message =
+            format!("two plugins of this node contradict each other: `{one}` and `{other}`");
+        return Err(Failure::new(Code::NGINX_CONFLICT, message));
+    }
+    Ok(())
 }
 
 /// The file with one line of ours for `key` that adds `additions`, or with none if `additions` is
@@ -185,13 +194,7 @@ fn set_own_line(
         value.push_str(&setting.value);
     }
 
-    // Nothing is to do if our only line is in effect and has this value.
-    if let [own_line] = own_lines(conf, key)[..]
-        && conf
-            .entry(key)
-            .is_some_and(|last| last.line.span == own_line.line.span)
-        && trimmed_value(own_line) == value
-    {
+    if is_up_to_date(conf, key, &value) {
         return Ok(conf.clone());
     }
 
@@ -201,6 +204,15 @@ fn set_own_line(
         Some(users_line) => conf.with_line_at(Some(users_line.line.span.end), key, &value),
         None => conf.with_line(key, &value),
     })
+}
+
+/// Whether we have exactly one line for `key`, which is in effect and has `value`.
+fn is_up_to_date(conf: &KongConf, key: &str, value: &str) -> bool {
+    let [own_line] = own_lines(conf, key)[..] else {
+        return false;
+    };
+    let is_in_effect = conf.entry(key).is_some_and(|last| last.line.span == own_line.line.span);
+    is_in_effect && trimmed_value(own_line) == value
 }
 
 fn remove_own_lines(conf: &KongConf, key: &str) -> Result<KongConf, Failure> {

@@ -121,7 +121,7 @@ fn merge_names(values: &[&str]) -> String {
     unique_names.join(",")
 }
 
-/// All paths. Those that Lua searches now stay first.
+/// The entries of all paths. Those of the last line come first, because that line is in effect.
 fn merge_paths(values: &[&str]) -> String {
     let mut entries: Vec<&str> = Vec::new();
     for entry in values
@@ -143,8 +143,9 @@ fn merge_paths(values: &[&str]) -> String {
     entries.join(";") + default_path
 }
 
-/// All directives in one value. Kong copies a value unchanged behind the directive's name, so it
-/// may contain further directives.
+/// All nginx directives in one value, such as `a 1m; lua_shared_dict b 5m`. That works because Kong
+/// copies a value unchanged behind the directive's name. `None` if `key` is no directive that nginx
+/// allows several times, or if the values contradict each other.
 fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     let mut all: Vec<NginxSetting> = Vec::new();
     for setting in values.iter().flat_map(|value| split_settings(key, value)) {

@@ -1,12 +1,16 @@
-//! Writes the plugin servers that kctl runs: a name in `pluginserver_names` and a few lines for
-//! each.
+//! Writes kctl's plugin servers, the processes that run plugins written in Go, into kong.conf. In
+//! this file, *own* means kctl's, as opposed to the user's.
 //!
-//! If the user has a server for the same plugin, kctl's *replaces* it: the user's server leaves
-//! that list, and a line `pluginserver_kctl_…_replaces` remembers it. So a rollback can list it
-//! again. Its own lines stay until the plugin is removed.
+//! ```text
+//! pluginserver_names = kctl_hello
+//! pluginserver_kctl_hello_query_cmd = …
+//! pluginserver_kctl_hello_replaces = hello
+//! pluginserver_kctl_hello_socket = …
+//! ```
 //!
-//! A *plugin server* is a process beside Kong that runs a plugin written in Go. In this file, *own*
-//! means kctl's, as opposed to the user's.
+//! The user had a server `hello` for the same plugin, and kctl's has *replaced* it in the list.
+//! The `replaces` line lets a rollback list it again. The user's `pluginserver_hello_…` lines stay
+//! until the plugin is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,49 +151,20 @@ pub(super) fn edit(
         .into_iter()
         .filter(|(key, _)| is_own_key(key))
         .collect();
-    let names: BTreeSet<String> = wanted.keys().map(|plugin| name(plugin)).collect();
-    if names.len() < wanted.len() {
-        let message = "two plugins in Go differ only in letter case, or in `-` and `_`; \
-            give one another name with --name";
-        return Err(Failure::new(Code::CONF_EDIT_UNSAFE, message));
-    }
-
-    // Compute the new list and lines.
     let user_servers = UserServers::classify(&conf, wanted, change);
     let mut new_list = old_list.clone();
     new_list.retain(|server| !is_own(server) && !user_servers.is_replaced(server));
-    new_list.extend(names);
+    new_list.extend(unique_server_names(wanted)?);
     new_list.extend(user_servers.restored.iter().cloned());
     let lines = wanted_lines(wanted, &user_servers.replaced);
     if new_list == old_list && lines == current_lines {
         return Ok(conf);
     }
 
-    // Edit the list. That is impossible if it comes from a vault, for example.
-    if !conf.is_plain_text(NAMES) {
-        return Err(unmanaged(NAMES));
-    }
-    let added = new_list.difference(&old_list).map(String::as_str).collect();
-    let removed = &old_list - &new_list;
-    let mut edited = conf.reparse(directive::edit_list(&conf, NAMES, &added, &removed)?)?;
-
-    // Delete all lines of kctl's servers, and those that no server needs any more.
-    let mut obsolete_keys = BTreeSet::new();
-    for server in &user_servers.obsolete {
-        obsolete_keys.extend(SETTINGS.map(|setting| key(server, setting)));
-    }
-    // The user's last server is gone for good, so delete the empty list too.
-    if new_list.is_empty() && !user_servers.obsolete.is_empty() {
-        obsolete_keys.insert(NAMES.to_owned());
-    }
-    edited = edited.without_keys(|key| is_own_key(key) || obsolete_keys.contains(key))?;
-
-    // Each line is inserted right below the list, so insert them in reverse order.
-    for (key, value) in lines.iter().rev() {
-        let below = edited.entry(NAMES).map(|list| list.line.span.end);
-        edited =
-            edited.reparse(edited.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
-    }
+    let obsolete_keys = user_servers.obsolete_keys(&new_list);
+    let edited = edit_names(&conf, &old_list, &new_list)?;
+    let edited = edited.without_keys(|key| is_own_key(key) || obsolete_keys.contains(key))?;
+    let edited = insert_below_names(edited, &lines)?;
 
     // Reject the edit unless the file reads back as intended.
     let reads_back = lines
@@ -200,6 +175,36 @@ pub(super) fn edit(
     } else {
         Err(unmanaged(NAMES))
     }
+}
+
+/// The names of kctl's servers for `wanted`. Fails if two plugins would share a name.
+fn unique_server_names(wanted: &BTreeMap<String, ServerSettings>) -> Result<BTreeSet<String>, Failure> {
+    let names: BTreeSet<String> = wanted.keys().map(|plugin| name(plugin)).collect();
+    if names.len() < wanted.len() {
+        let message = "two plugins in Go differ only in letter case, or in `-` and `_`; \
+            give one another name with --name";
+        return Err(Failure::new(Code::CONF_EDIT_UNSAFE, message));
+    }
+    Ok(names)
+}
+
+/// Changes the list [`NAMES`]. That is impossible if it comes from a vault, for example.
+fn edit_names(conf: &KongConf, old_list: &BTreeSet<String>, new_list: &BTreeSet<String>) -> Result<KongConf, Failure> {
+    if !conf.is_plain_text(NAMES) {
+        return Err(unmanaged(NAMES));
+    }
+    let added = new_list.difference(old_list).map(String::as_str).collect();
+    let removed = old_list - new_list;
+    conf.reparse(directive::edit_list(conf, NAMES, &added, &removed)?)
+}
+
+fn insert_below_names(mut conf: KongConf, lines: &BTreeMap<String, String>) -> Result<KongConf, Failure> {
+    // Each line is inserted right below the list, so insert them in reverse order.
+    for (key, value) in lines.iter().rev() {
+        let below = conf.entry(NAMES).map(|list| list.line.span.end);
+        conf = conf.reparse(conf.with_line_at(below, key, &grammar::escape(value.as_bytes())))?;
+    }
+    Ok(conf)
 }
 
 /// What an edit does with the user's servers that kctl's replace, or have replaced so far.
@@ -226,7 +231,7 @@ impl UserServers {
             if wanted.keys().any(is_its_plugin) {
                 servers.replaced.insert(own_server, user_server);
             } else if change.add.union(&change.remove).any(is_its_plugin) {
-                // The plugin is removed, or stays listed with a release in Lua.
+                // The plugin needs no server: kctl removes it, or lists it with a release in Lua.
                 servers.obsolete.push(user_server);
             } else {
                 servers.restored.push(user_server);
@@ -240,6 +245,19 @@ impl UserServers {
             }
         }
         servers
+    }
+
+    /// The keys of the user's lines that no server needs any more.
+    fn obsolete_keys(&self, new_list: &BTreeSet<String>) -> BTreeSet<String> {
+        let mut keys = BTreeSet::new();
+        for server in &self.obsolete {
+            keys.extend(SETTINGS.map(|setting| key(server, setting)));
+        }
+        // The user's last server is gone for good, so delete the empty list too.
+        if new_list.is_empty() && !self.obsolete.is_empty() {
+            keys.insert(NAMES.to_owned());
+        }
+        keys
     }
 
     fn is_replaced(&self, server: &str) -> bool {

@@ -93,7 +93,7 @@ impl KongConf {
             return &above[grammar::trim(above)] == MARK.as_bytes();
         }
         let joined = entry.line.joined(&self.text);
-        let comment = &joined[entry.raw.end..];
+        let comment = &joined[entry.value_range.end..];
         &comment[grammar::trim(comment)] == MARK.as_bytes()
     }
 

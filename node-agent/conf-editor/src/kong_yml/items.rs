@@ -19,7 +19,6 @@ pub fn edit(
     add: &[&str],
     remove: &BTreeSet<String>,
 ) -> String {
-    let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     match notation {
         ListNotation::Absent { .. } | ListNotation::Empty { .. } if add.is_empty() => {
             text.to_owned()
@@ -30,78 +29,100 @@ pub fn edit(
                 add.iter()
                     .map(|name| format!("  - {}", quote_if_needed(name))),
             );
-            insert_lines(text, *at, &lines, newline)
+            insert_lines(text, *at, &lines)
         }
         ListNotation::Empty { line_end } => {
             let lines: Vec<String> = add
                 .iter()
                 .map(|name| format!("  - {} {MARK}", quote_if_needed(name)))
                 .collect();
-            insert_lines(text, *line_end, &lines, newline)
+            insert_lines(text, *line_end, &lines)
         }
         ListNotation::Block {
             key_line,
             items,
             indent,
-            marked: is_key_added_by_kctl,
+            is_key_added_by_kctl,
         } => {
+            let list = BlockList {
+                key_line,
+                items,
+                indent,
+                origin: Origin::of(text, items, *is_key_added_by_kctl),
+            };
             let keeps_nothing = items.iter().all(|item| remove.contains(&item.name));
             if keeps_nothing && add.is_empty() {
-                return clear_block_list(text, key, key_line, items, *is_key_added_by_kctl);
-            }
-
-            let list_end = items.last().map_or(key_line.end, |item| item.line.end);
-            // If kctl added all names to an empty list, mark the new ones too. Removing the last
-            // one then restores the list.
-            let all_added_by_kctl =
-                items.iter().all(|item| is_marked(text, item)) && !*is_key_added_by_kctl;
-            let mark = if all_added_by_kctl {
-                format!(" {MARK}")
+                list.clear(text, key)
             } else {
-                String::new()
-            };
-            let lines: Vec<String> = add
-                .iter()
-                .map(|name| format!("{indent}- {}{mark}", quote_if_needed(name)))
-                .collect();
-
-            // Insert first: that is behind all items, so their ranges stay valid.
-            let extended = insert_lines(text, list_end, &lines, newline);
-            remove_ranges(
-                &extended,
-                items
-                    .iter()
-                    .filter(|item| remove.contains(&item.name))
-                    .map(|item| item.line.clone()),
-            )
+                list.edit(text, add, remove)
+            }
         }
         ListNotation::Flow { inside, items } => edit_flow_list(text, inside, items, add, remove),
     }
 }
 
-fn is_marked(text: &str, item: &Item) -> bool {
-    text[item.line.clone()].trim_end().ends_with(MARK)
+/// What the file had in place of a block list before kctl edited it, according to the marks.
+enum Origin {
+    NoKey,
+    EmptyKey,
+    UsersNames,
 }
 
-/// Removes all names. Deletes a key that kctl added, restores a key that was empty, and writes `[]`
-/// after a key whose names the user wrote.
-fn clear_block_list(
-    text: &str,
-    key: &str,
-    key_line: &Range<usize>,
-    items: &[Item],
-    is_key_added_by_kctl: bool,
-) -> String {
-    let names = items.iter().map(|item| item.line.clone());
-    if is_key_added_by_kctl {
-        return remove_ranges(text, std::iter::once(key_line.clone()).chain(names));
+impl Origin {
+    fn of(text: &str, items: &[Item], is_key_added_by_kctl: bool) -> Self {
+        let is_marked = |item: &Item| text[item.line.clone()].trim_end().ends_with(MARK);
+        if is_key_added_by_kctl {
+            Self::NoKey
+        } else if items.iter().all(is_marked) {
+            Self::EmptyKey
+        } else {
+            Self::UsersNames
+        }
     }
-    if items.iter().all(|item| is_marked(text, item)) {
-        return remove_ranges(text, names);
+}
+
+struct BlockList<'a> {
+    key_line: &'a Range<usize>,
+    items: &'a [Item],
+    indent: &'a str,
+    origin: Origin,
+}
+
+impl BlockList<'_> {
+    /// Removes all names. Deletes a key that kctl added, restores a key that was empty, and writes
+    /// `[]` after a key whose names the user wrote.
+    fn clear(&self, text: &str, key: &str) -> String {
+        let key_line = self.key_line.clone();
+        let item_lines = self.items.iter().map(|item| item.line.clone());
+        match self.origin {
+            Origin::NoKey => remove_ranges(text, std::iter::once(key_line).chain(item_lines)),
+            Origin::EmptyKey => remove_ranges(text, item_lines),
+            Origin::UsersNames => {
+                let colon = self.key_line.start + text[key_line].find(':').unwrap_or(key.len());
+                let cleared = remove_ranges(text, item_lines);
+                let (before, after) = cleared.split_at(colon + 1);
+                format!("{before} []{after}")
+            }
+        }
     }
-    let after_colon = key_line.start + text[key_line.clone()].find(':').unwrap_or(key.len()) + 1;
-    let text = remove_ranges(text, names);
-    format!("{} []{}", &text[..after_colon], &text[after_colon..])
+
+    fn edit(&self, text: &str, add: &[&str], remove: &BTreeSet<String>) -> String {
+        let mark = match self.origin {
+            // A later edit recognizes this origin only if every item has the mark.
+            Origin::EmptyKey => format!(" {MARK}"),
+            Origin::NoKey | Origin::UsersNames => String::new(),
+        };
+        let lines: Vec<String> = add
+            .iter()
+            .map(|name| format!("{}- {}{mark}", self.indent, quote_if_needed(name)))
+            .collect();
+
+        // Insert first: that is behind all items, so their ranges stay valid.
+        let list_end = self.items.last().map_or(self.key_line.end, |item| item.line.end);
+        let extended = insert_lines(text, list_end, &lines);
+        let removed_items = self.items.iter().filter(|item| remove.contains(&item.name));
+        remove_ranges(&extended, removed_items.map(|item| item.line.clone()))
+    }
 }
 
 /// Edits a list in brackets. `inside` is the range between them.
@@ -127,7 +148,7 @@ fn edit_flow_list(
     };
 
     // Insert first: that is behind all items, so the cuts stay valid.
-    let list_end = items.last().map_or(inside.start, |last| last.at.end);
+    let list_end = items.last().map_or(inside.start, |last| last.name_range.end);
     let (before, after) = text.split_at(list_end);
     let extended = format!("{before}{separator}{names}{after}");
     remove_ranges(&extended, cuts.into_iter())
@@ -142,12 +163,12 @@ fn find_flow_cuts(items: &[Item], remove: &BTreeSet<String>) -> Vec<Range<usize>
         if !remove.contains(&item.name) {
             keeps_earlier = true;
         } else if keeps_earlier {
-            cuts.push(items[index - 1].at.end..item.at.end);
+            cuts.push(items[index - 1].name_range.end..item.name_range.end);
         } else {
             let end = items
                 .get(index + 1)
-                .map_or(item.at.end, |next| next.at.start);
-            cuts.push(item.at.start..end);
+                .map_or(item.name_range.end, |next| next.name_range.start);
+            cuts.push(item.name_range.start..end);
         }
     }
     cuts
@@ -176,11 +197,12 @@ fn remove_ranges(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> Stri
 
 /// The text with whole lines inserted at `at`, which is the beginning of a line or the end of the
 /// text.
-fn insert_lines(text: &str, at: usize, lines: &[String], newline: &str) -> String {
+fn insert_lines(text: &str, at: usize, lines: &[String]) -> String {
     if lines.is_empty() {
         return text.to_owned();
     }
     let (before, after) = text.split_at(at);
+    let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let lines = lines.join(newline);
     if before.is_empty() || before.ends_with('\n') {
         format!("{before}{lines}{newline}{after}")

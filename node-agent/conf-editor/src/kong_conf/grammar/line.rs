@@ -1,0 +1,119 @@
+//! Groups a kong.conf into logical [`Line`]s. A line that ends with `\` continues in the next one:
+//!
+//! ```text
+//! plugins = bundled,\     first piece
+//! # a comment             skipped
+//! my-auth                 second piece
+//! ```
+//!
+//! These *pieces* form the *joined* line `plugins = bundled,my-auth`. Editors compute positions in
+//! the joined line, and [`Line`] maps them back to positions in the file.
+
+use std::ops::Range;
+
+use super::{is_space, trim};
+
+/// One line as the reader sees it, possibly joined from several lines of the file.
+#[derive(Clone, Debug)]
+pub struct Line {
+    /// The range of each piece in the file, without its `\` and newline.
+    pieces: Vec<Range<usize>>,
+    /// From the first byte of its first line to after the newline of its last one.
+    pub span: Range<usize>,
+    /// Numbers of those lines in the file, from 1.
+    pub numbers: Range<usize>,
+}
+
+impl Line {
+    /// Concatenates the pieces. `text` is the whole file.
+    pub fn joined(&self, text: &[u8]) -> Vec<u8> {
+        self.pieces
+            .iter()
+            .flat_map(|piece| &text[piece.clone()])
+            .copied()
+            .collect()
+    }
+
+    /// Maps a position in the joined line to one in the file. The end of the joined line maps to
+    /// the end of the last piece.
+    pub fn file_position(&self, mut index: usize) -> usize {
+        for piece in &self.pieces {
+            if index < piece.len() {
+                return piece.start + index;
+            }
+            index -= piece.len();
+        }
+        self.pieces
+            .last()
+            .map_or(self.span.start, |piece| piece.end)
+    }
+
+    /// Maps a range of the joined line to the ranges of the file that must go to delete it.
+    ///
+    /// A `\` and newline inside the range go too. But if a comment or a blank line stands between
+    /// two pieces, their ranges stay separate, so that it survives.
+    pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        // Where the current piece begins in the joined line.
+        let mut piece_start = 0;
+        for piece in &self.pieces {
+            // The part of `range` that is in this piece.
+            let from = range.start.max(piece_start);
+            let to = range.end.min(piece_start + piece.len());
+            if from < to {
+                let in_file = piece.start + (from - piece_start)..piece.start + (to - piece_start);
+                match ranges.last_mut() {
+                    Some(last) if is_continuation_break(&text[last.end..in_file.start]) => {
+                        last.end = in_file.end
+                    }
+                    _ => ranges.push(in_file),
+                }
+            }
+            piece_start += piece.len();
+        }
+        ranges
+    }
+}
+
+/// Whether the text between two pieces is only `\`, whitespace and exactly one newline.
+fn is_continuation_break(between: &[u8]) -> bool {
+    let Some(rest) = between.strip_prefix(b"\\") else {
+        return between.is_empty();
+    };
+    rest.iter().all(|b| is_space(*b)) && rest.iter().filter(|b| **b == b'\n').count() == 1
+}
+
+/// Groups the file into logical lines, without comments and blank lines. Also returns where an
+/// unfinished continuation at the end of the file begins, if there is one.
+pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
+    let mut lines = Vec::new();
+    let mut unfinished: Option<Line> = None;
+    let mut end = 0;
+    for (number, raw) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
+        let start = end;
+        end += raw.len();
+        let physical = raw.strip_suffix(b"\n").unwrap_or(raw);
+        let content = trim(physical);
+        let is_blank_or_comment =
+            content.is_empty() || matches!(physical[content.start], b';' | b'#');
+        if is_blank_or_comment {
+            continue;
+        }
+
+        let mut line = unfinished.take().unwrap_or(Line {
+            pieces: Vec::new(),
+            span: start..start,
+            numbers: number..number,
+        });
+        line.span.end = end;
+        line.numbers.end = number + 1;
+        if let Some(before_backslash) = physical[..content.end].strip_suffix(b"\\") {
+            line.pieces.push(start..start + before_backslash.len());
+            unfinished = Some(line);
+        } else {
+            line.pieces.push(start..start + physical.len());
+            lines.push(line);
+        }
+    }
+    (lines, unfinished.map(|line| line.span.start))
+}

@@ -9,10 +9,8 @@
 //!
 //! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
 //! find the faulty one.
-//!
-//! A preflight has one of two levels: `Parse` loads the plugins and starts a Kong only where
-//! needed, such as for a stream listener. `Boot` always asks for that start. Wherever a tested
-//! release is an `Option`, `None` stands for the plugin's removal.
+
+mod preflights;
 
 use std::collections::BTreeMap;
 
@@ -24,8 +22,7 @@ use kctl_shared::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::gateway::Preflight;
-use crate::wanted::WantedPlugins;
+use preflights::SharedPass;
 
 /// The pause before the first retry. It doubles with every further one.
 const MIN_PAUSE_MS: u64 = 500;
@@ -36,8 +33,6 @@ const MAX_DOUBLINGS: u32 = 10;
 /// rollback.
 const DATABASE_PAUSE_MS: u64 = 1_000;
 
-/// How many passed preflights a plugin keeps. The release to test and the one to run may differ.
-const KEPT_PASSES: usize = 2;
 /// A `not_before` that has always passed.
 const AT_ONCE: Timestamp = Timestamp(0);
 
@@ -79,7 +74,8 @@ struct Attempt {
     /// Which check the preflight of each release ran under this grant. The status shows it.
     #[serde(skip)]
     checks: BTreeMap<ReleaseRef, PreflightCheck>,
-    /// The result of the rehearsal under this grant. It is stored, because it explains `failure`.
+    /// The result of the *rehearsal* under this grant, which compares the responses of the former
+    /// and the new release. It is stored, because it explains `failure`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rehearsal: Option<RehearsalReport>,
     /// Why the last try has to be repeated.
@@ -93,36 +89,6 @@ struct Attempt {
     not_before: Timestamp,
 }
 
-/// A passed preflight that tested changes of several plugins at once.
-#[derive(Clone, Debug, PartialEq)]
-struct SharedPass {
-    level: Preflight,
-    /// The changes that were tried; `None`: the list was without the plugin.
-    releases: BTreeMap<PluginName, Option<ReleaseRef>>,
-}
-
-impl Attempt {
-    fn has_passed_alone(&self, release: Option<&ReleaseRef>, level: Preflight) -> bool {
-        let passed = if level == Preflight::Boot {
-            &self.booted
-        } else {
-            &self.passed
-        };
-        passed.iter().any(|passed| passed.as_ref() == release)
-    }
-
-    /// The last shared preflight, if it tested this release of the plugin.
-    fn shared_pass(
-        &self,
-        plugin: &PluginName,
-        release: Option<&ReleaseRef>,
-    ) -> Option<&SharedPass> {
-        let shared = self.shared.as_ref()?;
-        let tested_release = shared.releases.get(plugin)?;
-        (tested_release.as_ref() == release).then_some(shared)
-    }
-}
-
 impl Attempts {
     fn get(&self, plugin: &PluginName, grant: Grant) -> Option<&Attempt> {
         self.plugins
@@ -130,7 +96,8 @@ impl Attempts {
             .filter(|attempt| attempt.grant == grant)
     }
 
-    /// The attempt to edit. A new grant resets everything except passed preflights.
+    /// The attempt to edit. A new grant resets everything except passed preflights, because the
+    /// files of a release do not change.
     fn attempt_for_grant(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
         let attempt = self.plugins.entry(plugin.clone()).or_default();
         if attempt.grant != grant {
@@ -178,63 +145,9 @@ impl Attempts {
             .is_some_and(|attempt| attempt.in_use)
     }
 
-    /// Whether the list with this release, or without the plugin, passed the preflight recently.
-    /// The grant does not matter, because the files of a release do not change.
-    pub fn has_passed(
-        &self,
-        plugin: &PluginName,
-        release: Option<&ReleaseRef>,
-        level: Preflight,
-    ) -> bool {
-        self.plugins.get(plugin).is_some_and(|attempt| {
-            attempt.has_passed_alone(release, level)
-                || attempt
-                    .shared_pass(plugin, release)
-                    .is_some_and(|shared| shared.level >= level)
-        })
-    }
-
-    /// Returns the level at which the plugin has to be tested again before Kong gets `wanted`.
-    ///
-    /// That is necessary if its release has passed only a shared preflight, and `wanted` lacks
-    /// another change of that preflight. The plugin may depend on that change.
-    pub fn find_preflight_to_repeat(
-        &self,
-        plugin: &PluginName,
-        wanted: &WantedPlugins,
-    ) -> Option<Preflight> {
-        let attempt = self.plugins.get(plugin)?;
-        let release = wanted.listed.get(plugin);
-        let shared = attempt.shared_pass(plugin, release)?;
-        if attempt.has_passed_alone(release, shared.level) {
-            return None;
-        }
-
-        let lacks_tested_change = shared
-            .releases
-            .iter()
-            .any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
-        lacks_tested_change.then_some(shared.level)
-    }
-
-    /// Like [`Self::has_passed`], but also needs a preflight under this grant. Since an earlier
-    /// grant, the plugin's configurations may have changed, or they were not checked then.
-    pub fn has_passed_under_grant(
-        &self,
-        plugin: &PluginName,
-        grant: Grant,
-        release: &ReleaseRef,
-        level: Preflight,
-    ) -> bool {
-        self.get(plugin, grant)
-            .is_some_and(|attempt| attempt.has_passed_under_grant)
-            && self.has_passed(plugin, Some(release), level)
-    }
-
     /// Whether the plugin may be worked on under this grant now.
     pub fn may_try(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> bool {
-        self.get(plugin, grant)
-            .is_none_or(|attempt| attempt.failure.is_none() && now >= attempt.not_before)
+        self.failure(plugin, grant).is_none() && !self.is_pausing(plugin, grant, now)
     }
 
     /// Whether the plugin waits for its next retry.
@@ -253,11 +166,12 @@ impl Attempts {
     /// The first failure of several plugins together is not final. Any of them may be the cause, so
     /// each is tried alone next.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
-        // Plugins may still share a try after they were marked `alone`. That failure is final.
-        let were_tried_alone = plugins
+        // Some plugins cannot be separated, such as two that ship the same Lua module. They share
+        // the next try although they are marked `alone`, and its failure is final.
+        let have_all_failed_before = plugins
             .iter()
             .all(|(plugin, grant)| self.must_go_alone(plugin, *grant));
-        let is_final = were_tried_alone || plugins.len() == 1;
+        let is_final = have_all_failed_before || plugins.len() == 1;
         for (plugin, grant) in plugins {
             if is_final {
                 self.fail(plugin, *grant, failure.clone());
@@ -295,7 +209,7 @@ impl Attempts {
         attempt.waiting = None;
     }
 
-    /// Records why the plugin waits, without a pause.
+    /// Records why the plugin waits, without delaying its next try.
     pub fn note_obstacle(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
         self.attempt_for_grant(plugin, grant).waiting = Some(why);
     }
@@ -322,51 +236,6 @@ impl Attempts {
         attempt.waits_in_a_row = 0;
         attempt.not_before = AT_ONCE;
         attempt.in_use = false;
-    }
-
-    /// Records that a scratch Kong loaded `wanted`, which changes `plugins`.
-    pub fn record_passed_preflight(
-        &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
-        wanted: &WantedPlugins,
-        level: Preflight,
-    ) {
-        let release = |plugin: &PluginName| wanted.listed.get(plugin).cloned();
-        if plugins.len() == 1
-            && let Some((plugin, grant)) = plugins.first_key_value()
-        {
-            return self.pass(plugin, *grant, release(plugin), level);
-        }
-
-        let shared = SharedPass {
-            level,
-            releases: plugins
-                .keys()
-                .map(|plugin| (plugin.clone(), release(plugin)))
-                .collect(),
-        };
-        for (plugin, grant) in plugins {
-            self.succeed(plugin, *grant);
-            let attempt = self.attempt_for_grant(plugin, *grant);
-            attempt.has_passed_under_grant = true;
-            attempt.shared = Some(shared.clone());
-        }
-    }
-
-    /// Records which check a passed preflight of `wanted` really ran. Only the status uses this.
-    pub fn record_check(
-        &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
-        wanted: &WantedPlugins,
-        check: PreflightCheck,
-    ) {
-        for (plugin, grant) in plugins {
-            if let Some(release) = wanted.listed.get(plugin) {
-                self.attempt_for_grant(plugin, *grant)
-                    .checks
-                    .insert(release.clone(), check);
-            }
-        }
     }
 
     /// Records the reports of those of `plugins` that were rehearsed.
@@ -401,55 +270,6 @@ impl Attempts {
 
     pub fn rehearsal(&self, plugin: &PluginName, grant: Grant) -> Option<&RehearsalReport> {
         self.get(plugin, grant)?.rehearsal.as_ref()
-    }
-
-    /// The check that `release` passed under this grant.
-    pub fn passed_check(
-        &self,
-        plugin: &PluginName,
-        grant: Grant,
-        release: &ReleaseRef,
-    ) -> Option<PreflightCheck> {
-        self.get(plugin, grant)?.checks.get(release).copied()
-    }
-
-    /// Records that a preflight of this plugin alone has passed.
-    pub fn pass(
-        &mut self,
-        plugin: &PluginName,
-        grant: Grant,
-        release: Option<ReleaseRef>,
-        level: Preflight,
-    ) {
-        self.succeed(plugin, grant);
-        let attempt = self.attempt_for_grant(plugin, grant);
-        attempt.has_passed_under_grant = true;
-
-        // Move the release to the end of the list, and drop the oldest one if that is too long.
-        attempt.passed.retain(|other| *other != release);
-        attempt.passed.push(release.clone());
-        if attempt.passed.len() > KEPT_PASSES {
-            attempt.passed.remove(0);
-        }
-
-        // `booted` stays a subset of `passed`.
-        if level == Preflight::Boot {
-            attempt.booted.retain(|other| *other != release);
-            attempt.booted.push(release);
-        }
-        let Attempt { passed, booted, .. } = attempt;
-        booted.retain(|other| passed.contains(other));
-    }
-
-    /// Records a success after which every release needs a new preflight.
-    pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
-        self.plugins.insert(
-            plugin.clone(),
-            Attempt {
-                grant,
-                ..Attempt::default()
-            },
-        );
     }
 
     /// Drops plugins that the spec no longer names.

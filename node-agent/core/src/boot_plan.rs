@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{NodeSpec, ReleaseRef};
+use kctl_shared::spec::{NodeSpec, PluginSpec, ReleaseRef};
 
 use crate::ledger_state::LedgerState;
 use crate::wanted::WantedPlugins;
@@ -24,16 +24,16 @@ pub struct BootPlan {
 
 /// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep
 /// their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
-pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> BootPlan {
+pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
-    for (plugin, release) in &record.proven.listed {
+    for (plugin, release) in &ledger.proven.listed {
         if !spec.plugins.contains_key(plugin) {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
         }
     }
 
     for (plugin, plugin_spec) in &spec.plugins {
-        let is_managed = record.managed.contains(plugin);
+        let is_managed = ledger.managed.contains(plugin);
         if !is_managed && conf_plugins.iter().any(|name| name == plugin.as_str()) {
             plan.notes.push(format!(
                 "{plugin} was not added to kong.conf by kctl, so it is not changed"
@@ -41,48 +41,53 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
             continue;
         }
 
-        // A grant identifies one request of the control plane, so older failures do not count.
-        let failure = record.attempts.failure(plugin, plugin_spec.grant);
-        let release = match (&plugin_spec.enabled, failure) {
-            (Some(_), Some(failure)) => {
-                plan.notes.push(format!(
-                    "{plugin} failed on this node before ({failure}), so its last proven \
-                     state is kept"
-                ));
-                record.proven.listed.get(plugin)
-            }
-            // The spec disables the plugin, but Kong does not start without one that is in use.
-            (None, _) if record.attempts.was_in_use(plugin, plugin_spec.grant) => {
-                plan.notes.push(format!(
-                    "Kong's configuration still used {plugin}, so the agent removes it later"
-                ));
-                record.proven.listed.get(plugin)
-            }
-            (enabled, _) => enabled.as_ref(),
-        };
+        let release = choose_release(plugin, plugin_spec, ledger, &mut plan.notes);
 
         // Remove only the names that kctl has added. If kctl took the plugin over from the user
         // and that operation is rolled back, the name stays for the user's own copy.
         if let Some(release) = release {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
-        } else if is_managed && !record.takeovers.gives_back(plugin, plugin_spec) {
+        } else if is_managed && !ledger.takeovers.gives_back(plugin, plugin_spec) {
             plan.wanted.unlisted.insert(plugin.clone());
         }
     }
     plan
 }
 
+/// The release that Kong should load, if any. Adds a note if that is not what the spec says.
+fn choose_release<'a>(plugin: &PluginName, plugin_spec: &'a PluginSpec, ledger: &'a LedgerState, notes: &mut Vec<String>) -> Option<&'a ReleaseRef> {
+    // A grant identifies one request of the control plane, so older failures do not count.
+    let failure = ledger.attempts.failure(plugin, plugin_spec.grant);
+    match (&plugin_spec.enabled, failure) {
+        (Some(_), Some(failure)) => {
+            notes.push(format!(
+                "{plugin} failed on this node before ({failure}), so its last proven \
+                 state is kept"
+            ));
+            ledger.proven.listed.get(plugin)
+        }
+        // The spec disables the plugin, but Kong does not start without one that is in use.
+        (None, _) if ledger.attempts.was_in_use(plugin, plugin_spec.grant) => {
+            notes.push(format!(
+                "Kong's configuration still used {plugin}, so the agent removes it later"
+            ));
+            ledger.proven.listed.get(plugin)
+        }
+        (enabled, _) => enabled.as_ref(),
+    }
+}
+
 /// Records in the ledger that kong.conf has `wanted` now. After Kong's start, the agent then checks
 /// the whole list at once, instead of enabling the plugins one by one.
 pub fn record_arranged(
-    record: &mut LedgerState,
+    ledger: &mut LedgerState,
     spec: &NodeSpec,
     wanted: &WantedPlugins,
     is_ephemeral: bool,
 ) {
     // Do not record a removal on a permanent node. Its service manager may start Kong from the
     // files of an earlier `kong prepare`, which still list the plugin.
-    let removes_plugin = record
+    let removes_plugin = ledger
         .proven
         .listed
         .keys()
@@ -91,17 +96,17 @@ pub fn record_arranged(
         return;
     }
 
-    record
+    ledger
         .next_start
-        .record_arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
-    record.proven = wanted.clone();
+        .record_arranged_changes(spec, &ledger.proven, wanted, &mut ledger.attempts);
+    ledger.proven = wanted.clone();
 }
 
 /// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that
 /// the spec does not name, and takes the group's release of a plugin that the user has listed too.
-pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
+pub fn for_container(spec: &NodeSpec, ledger: &LedgerState) -> BootPlan {
     // With no names from kong.conf, no plugin counts as the user's.
-    let mut plan = plan(spec, record, &[]);
+    let mut plan = plan(spec, ledger, &[]);
     // A decommissioned (`released`) node keeps all its plugins.
     plan.wanted
         .listed
@@ -109,21 +114,22 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
-/// Plans a start without a spec, with the plugins of the `fallback` directory if there is one.
+/// Plans a start without a spec, with the `fallback` plugins: those in a directory that the user
+/// has provided for this case.
 ///
 /// With `best_effort`, the releases of the last start are added, and win over the fallback's. The
 /// exception is a last start that itself used a fallback, because the present fallback may be
 /// newer.
 pub fn without_spec(
-    record: &LedgerState,
+    ledger: &LedgerState,
     fallback: Option<&BTreeMap<PluginName, ReleaseRef>>,
     best_effort: bool,
 ) -> BootPlan {
     let mut listed = fallback.cloned().unwrap_or_default();
-    let last_start_used_fallback = record.fallback.as_ref() == Some(&record.proven.listed);
+    let last_start_used_fallback = ledger.fallback.as_ref() == Some(&ledger.proven.listed);
     let is_last_start_superseded = fallback.is_some() && last_start_used_fallback;
     if best_effort && !is_last_start_superseded {
-        listed.extend(record.proven.listed.clone());
+        listed.extend(ledger.proven.listed.clone());
     }
     BootPlan {
         wanted: WantedPlugins {
@@ -139,7 +145,7 @@ mod tests {
     use super::*;
     use kctl_shared::codes::Code;
     use kctl_shared::digest::Digest;
-    use kctl_shared::spec::{Failure, Grant, PluginSpec};
+    use kctl_shared::spec::{Failure, Grant};
 
     fn name(name: &str) -> PluginName {
         PluginName::parse(name).unwrap()
@@ -177,15 +183,15 @@ mod tests {
             .into(),
             ..crate::test_spec::empty()
         };
-        let mut record = LedgerState::default();
-        record.managed.extend([name("gone"), name("broken")]);
-        record.proven.listed = [
+        let mut ledger = LedgerState::default();
+        ledger.managed.extend([name("gone"), name("broken")]);
+        ledger.proven.listed = [
             (name("kept"), release("3")),
             (name("broken"), release("1")),
             (name("gone"), release("1")),
         ]
         .into();
-        record.attempts.fail(
+        ledger.attempts.fail(
             &name("broken"),
             grant,
             Failure::new(Code::PREFLIGHT_FAILED, "no"),
@@ -193,15 +199,15 @@ mod tests {
         let conf_plugins = ["bundled", "by-hand", "gone"].map(str::to_owned);
 
         // A removed plugin stays while Kong's configuration uses it.
-        let mut record_in_use = record.clone();
-        record_in_use.attempts.retry_later(
+        let mut ledger_in_use = ledger.clone();
+        ledger_in_use.attempts.retry_later(
             &name("gone"),
             grant,
             Failure::new(Code::IN_USE_NOT_ENABLED, "used"),
             Default::default(),
         );
         assert_eq!(
-            plan(&spec, &record_in_use, &conf_plugins)
+            plan(&spec, &ledger_in_use, &conf_plugins)
                 .wanted
                 .listed
                 .get(&name("gone")),
@@ -209,7 +215,7 @@ mod tests {
         );
 
         // Otherwise it goes. The failed upgrade and the user's own plugin each get a note.
-        let plan = plan(&spec, &record, &conf_plugins);
+        let plan = plan(&spec, &ledger, &conf_plugins);
         let listed: Vec<_> = plan
             .wanted
             .listed
@@ -221,7 +227,7 @@ mod tests {
         assert_eq!(plan.notes.len(), 2);
 
         // A container takes over the user's plugin, and drops the one that the spec lacks.
-        let listed = for_container(&spec, &record).wanted.listed;
+        let listed = for_container(&spec, &ledger).wanted.listed;
         assert_eq!(
             listed.keys().map(PluginName::as_str).collect::<Vec<_>>(),
             ["broken", "by-hand", "new"]

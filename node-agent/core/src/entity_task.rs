@@ -2,6 +2,9 @@
 //!
 //! An *entity* is one configuration of a plugin, as Kong stores it. The task deletes a plugin's
 //! entities for a removal, or re-creates (*attaches*) them for an undo. A *scan* lists them all.
+//!
+//! Before the node deletes an entity, it saves a copy, and the leader records the id in the Raft
+//! log. `task.delete` has the recorded ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,16 +21,16 @@ pub fn may_delete(task: &EntityTask, entity: &Entity) -> bool {
 /// Entities that must be saved before the log can record them.
 pub fn unrecorded_entities<'a>(
     task: &'a EntityTask,
-    found: &'a [Entity],
+    scanned_entities: &'a [Entity],
 ) -> impl Iterator<Item = &'a Entity> {
-    found
+    scanned_entities
         .iter()
         .filter(|entity| !task.scan_only && !task.delete.contains(&entity.id))
 }
 
 /// Ids to re-create. An existing entity with such an id stays unchanged.
-pub fn missing_ids(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
-    let existing_ids: BTreeSet<_> = found.iter().map(|entity| entity.id.as_str()).collect();
+pub fn missing_ids(task: &EntityTask, scanned_entities: &[Entity]) -> BTreeSet<String> {
+    let existing_ids: BTreeSet<_> = scanned_entities.iter().map(|entity| entity.id.as_str()).collect();
     task.attach
         .iter()
         .filter(|id| !existing_ids.contains(id.as_str()))
@@ -37,15 +40,15 @@ pub fn missing_ids(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
 
 /// Adds a complete scan to the report. Entities that the same round has deleted still count as
 /// found. `saved` is the digest of the copies that the round has saved, if it saved any.
-pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
+pub fn record_scan(report: &mut EntityReport, scanned_entities: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
-    report.empty_in_a_row = if found.is_empty() {
+    report.empty_in_a_row = if scanned_entities.is_empty() {
         report.empty_in_a_row + 1
     } else {
         0
     };
     report.saved = saved;
-    report.entities = found
+    report.entities = scanned_entities
         .into_iter()
         .map(|entity| Entity {
             body: String::new(),
@@ -59,13 +62,13 @@ pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<
 pub fn record_attach_scan(
     report: &mut EntityReport,
     task: &EntityTask,
-    found: Vec<Entity>,
+    scanned_entities: Vec<Entity>,
     refused: BTreeMap<String, Failure>,
 ) {
-    let is_complete = missing_ids(task, &found)
+    let is_complete = missing_ids(task, &scanned_entities)
         .iter()
         .all(|id| refused.contains_key(id));
-    record_scan(report, found, None);
+    record_scan(report, scanned_entities, None);
     report.attached_in_a_row = if is_complete {
         report.attached_in_a_row + 1
     } else {

@@ -49,10 +49,10 @@ pub struct LedgerState {
     /// Plugins whose files were restored after others changed them, without a reload of Kong since.
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
-    /// Plugins that the agent leaves unchanged after the node has moved to a restored cluster,
-    /// whose specs may be out of date. This has nothing to do with `kctl node hold`.
+    /// Plugins that the agent leaves unchanged, because the cluster's specs may be out of date:
+    /// after a move to a restored cluster, or after [`Self::take_over`].
     ///
-    /// The value is the release that the cluster had enabled at the move, if any. Once the cluster
+    /// The value is the release that the cluster had enabled at that time, if any. Once the cluster
     /// enables something else, that is a new decision, and the plugin is no longer held.
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
@@ -148,9 +148,7 @@ impl LedgerState {
 
         let new = (spec.epoch, spec.generation);
         let old = (current.epoch, current.generation);
-        // Tests can plant the bug that the previous generation is still accepted.
-        let tolerance = u64::from(Mutant::FenceOffByOne.is_planted());
-        if spec.generation + tolerance < current.generation {
+        if is_older(spec, current) {
             return Err(Fault::new(
                 Code::STALE_SPEC,
                 format!("generation {new:?} is older than {old:?}"),
@@ -177,24 +175,33 @@ impl LedgerState {
             self.hold_all_plugins(&spec);
         }
 
-        // A plugin is no longer held once the cluster wants something else for it.
-        self.held.retain(|plugin, held| {
-            spec.plugins
-                .get(plugin)
-                .is_none_or(|plugin_spec| plugin_spec.enabled == *held)
-        });
+        self.end_superseded_holds(&spec);
         self.attempts
             .retain(|plugin| spec.plugins.contains_key(plugin));
 
+        // This is the first spec of a container that has started without one.
         if self.takes_over {
             self.takes_over = false;
-            for (plugin, plugin_spec) in &spec.plugins {
-                if plugin_spec.enabled.is_some() {
-                    self.managed.insert(plugin.clone());
-                }
-            }
+            self.manage_enabled_plugins(&spec);
         }
         self.spec = Some(spec);
+    }
+
+    /// A plugin is no longer held once the cluster wants something else for it.
+    fn end_superseded_holds(&mut self, spec: &NodeSpec) {
+        self.held.retain(|plugin, enabled_when_held| match spec.plugins.get(plugin) {
+            Some(plugin_spec) => plugin_spec.enabled == *enabled_when_held,
+            // The cluster has made no decision about this plugin.
+            None => true,
+        });
+    }
+
+    fn manage_enabled_plugins(&mut self, spec: &NodeSpec) {
+        for (plugin, plugin_spec) in &spec.plugins {
+            if plugin_spec.enabled.is_some() {
+                self.managed.insert(plugin.clone());
+            }
+        }
     }
 
     /// Holds the plugins that the node runs, and those in the first `spec` of a new epoch.
@@ -208,6 +215,15 @@ impl LedgerState {
                 .insert(plugin.clone(), plugin_spec.enabled.clone());
         }
     }
+}
+
+/// Compares two specs of the same epoch.
+fn is_older(spec: &NodeSpec, current: &NodeSpec) -> bool {
+    // Tests can plant the bug that the previous generation is still accepted.
+    if Mutant::FenceOffByOne.is_planted() {
+        return spec.generation + 1 < current.generation;
+    }
+    spec.generation < current.generation
 }
 
 /// Whether `spec` says the same as the stored spec. An older version of the agent may have stored

@@ -56,17 +56,11 @@ impl Repairs {
     ) -> Option<Failure> {
         self.count_reloads_of_last_repair(observed);
 
-        // Reset the count after a new grant, or when the node is cured.
-        let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
         let fault = spec.and_then(|spec| describe_fault(spec, observed, proof_failure));
         if fault.is_some() {
             self.last_fault_at = now;
         }
-        let has_new_grant = self.grant != grant;
-        self.grant = grant;
-        if has_new_grant || now.since(self.last_fault_at) > CURED_AFTER_MS {
-            self.reloads = 0;
-        }
+        self.reset_if_cured_or_newly_granted(spec, now);
 
         // A node without a fault needs no repair.
         let fault = fault?;
@@ -81,6 +75,15 @@ impl Repairs {
              this: {fault}"
         );
         Some(Failure::new(Code::REPAIR_STOPPED, message))
+    }
+
+    fn reset_if_cured_or_newly_granted(&mut self, spec: Option<&NodeSpec>, now: Timestamp) {
+        let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
+        let has_new_grant = self.grant != grant;
+        self.grant = grant;
+        if has_new_grant || now.since(self.last_fault_at) > CURED_AFTER_MS {
+            self.reloads = 0;
+        }
     }
 
     /// Adds the reloads of the repair that has just ended, if there was one. A repair during which

@@ -37,15 +37,7 @@ pub fn compose(
     };
 
     let Some(spec) = spec else { return status };
-    let should_leave_load_balancer = spec.hold.is_some_and(|hold| hold.drain);
-    let has_drain_hooks = observed.policy.drains;
-    if should_leave_load_balancer && !has_drain_hooks {
-        let message =
-            "this node has no commands for draining: add [hooks] to its agent's configuration";
-        status
-            .conditions
-            .push(Failure::new(Code::NO_DRAIN_HOOK, message));
-    }
+    status.conditions.extend(check_drain_hooks(spec, observed));
     status
         .conditions
         .extend(find_missing_nginx_settings(spec, observed));
@@ -99,6 +91,17 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
     conditions.extend(observed.repairs_stopped.clone());
     conditions.extend(observed.hook_failure.clone());
     conditions
+}
+
+/// Reports a node that a user wants drained, but that has no commands for that.
+fn check_drain_hooks(spec: &NodeSpec, observed: &NodeObservation) -> Option<Failure> {
+    let should_leave_load_balancer = spec.hold.is_some_and(|hold| hold.drain);
+    let has_drain_hooks = observed.policy.drains;
+    if should_leave_load_balancer && !has_drain_hooks {
+        let message = "this node has no commands for draining: add [hooks] to its agent's configuration";
+        return Some(Failure::new(Code::NO_DRAIN_HOOK, message));
+    }
+    None
 }
 
 /// Finds the nginx settings that plugins need but the node lacks, unless kctl may set them itself.

@@ -1,7 +1,8 @@
 //! Delays a change while too many old workers run.
 //!
 //! After a reload, the former set of workers lives on until its requests end, and keeps its memory.
-//! The limit leaves room for a rollback, which never waits for old workers (I24).
+//! The limit leaves room for a rollback, which never waits for old workers (invariant I24 in
+//! ARCHITECTURE.md).
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -26,7 +27,8 @@ pub fn find_obstacle(
     // up with its group, and may be a rollback.
     let is_change = !plugin_spec.operation.is_empty()
         && plugin_spec.enabled.as_ref() != observed.proven.listed.get(plugin);
-    // After a crash of the agent, Kong may run the change already.
+    // If Kong was prepared with other releases than the last verified ones, the agent may have
+    // crashed in the middle of the change, and Kong may run it already.
     let has_begun = kong.prepared_link_dir != observed.proven.link_dir;
     if !is_change || has_begun {
         return None;

@@ -31,7 +31,7 @@ pub(super) fn plan(
     };
     let mut observed = observed.clone();
     if spec.plugins.keys().any(is_dry_run) {
-        // Otherwise its steps would wait for a repair that never comes.
+        // Plan no repairs. This agent would not carry them out, so the dry run would wait forever.
         observed.policy.heal = false;
     }
 

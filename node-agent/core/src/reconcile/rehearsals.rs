@@ -39,11 +39,7 @@ pub fn select(
 ) -> Rehearsals {
     let mut rehearsals = Rehearsals::default();
     for (plugin, task) in &spec.rehearsals {
-        let Some(release) = spec
-            .plugins
-            .get(plugin)
-            .and_then(|spec| spec.preflight.as_ref())
-        else {
+        let Some(release) = release_to_test(spec, plugin) else {
             continue;
         };
         let is_under_test =
@@ -60,6 +56,11 @@ pub fn select(
         }
     }
     rehearsals
+}
+
+/// The release for which the spec asks for a preflight.
+fn release_to_test<'a>(spec: &'a NodeSpec, plugin: &PluginName) -> Option<&'a ReleaseRef> {
+    spec.plugins.get(plugin)?.preflight.as_ref()
 }
 
 /// Why the node cannot compare `release` with the one that it runs.
@@ -111,13 +112,10 @@ fn adds_test(spec: &NodeSpec, newer: &NodeSpec) -> bool {
         .rehearsals
         .keys()
         .any(|plugin| !spec.rehearsals.contains_key(plugin));
-    let adds_preflight = newer.plugins.iter().any(|(name, plugin)| {
-        let had_none = spec
-            .plugins
-            .get(name)
-            .is_none_or(|former| former.preflight.is_none());
-        had_none && plugin.preflight.is_some()
-    });
+    let adds_preflight = newer
+        .plugins
+        .keys()
+        .any(|plugin| release_to_test(spec, plugin).is_none() && release_to_test(newer, plugin).is_some());
     adds_rehearsal || adds_preflight
 }
 

@@ -10,6 +10,8 @@
 //! `spec` is the plugin's desired state. Its *grant* identifies the leader's request, and
 //! `attempts` has the outcomes of the agent's tries for each grant.
 
+mod waiting;
+
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
@@ -87,39 +89,14 @@ impl PluginReport<'_> {
             observed,
             attempts,
         } = *self;
-        let proven = self.proven_release();
         let staged = self.staged_releases();
-        let may_be_running = self.is_kong_running() && self.may_be_loaded();
-
-        let stage = if proven.is_some() {
-            Stage::Enabled
-        } else if !staged.is_empty() || may_be_running {
-            // This includes a plugin that is loaded, but not by this agent.
-            Stage::Installed
-        } else {
-            Stage::Absent
-        };
-        // The leader takes `loaded: None` for a finished removal. So while Kong may still run the
-        // plugin, name a release even though none is proven.
-        let is_removal_unconfirmed = spec.enabled.is_none() && may_be_running;
-        let loaded = if proven.is_none() && is_removal_unconfirmed {
-            spec.staged.first()
-        } else {
-            proven
-        };
-        let preflighted = spec.preflight.as_ref().filter(|release| {
-            attempts.has_passed_under_grant(
-                plugin,
-                spec.grant,
-                release,
-                reconcile::preflight_level(spec),
-            )
-        });
+        let stage = self.stage(&staged);
+        let preflighted = self.preflighted_release();
 
         PluginStatus {
             grant: spec.grant,
             stage,
-            loaded: loaded.cloned(),
+            loaded: self.loaded_release().cloned(),
             preflighted: preflighted.cloned(),
             preflight_check: preflighted
                 .and_then(|release| attempts.passed_check(plugin, spec.grant, release))
@@ -130,13 +107,43 @@ impl PluginReport<'_> {
                 .map(Box::new),
             word: self.choose_word(stage),
             failure: self.failure().cloned(),
-            waiting: self
-                .find_wait_for_start()
-                .or_else(|| self.find_kept_release())
-                .or_else(|| self.find_wait(&staged)),
+            waiting: self.find_reason_to_wait(&staged),
             staged,
             old_workers: observed.kong.facts.old_workers,
         }
+    }
+
+    fn stage(&self, staged: &BTreeSet<ReleaseRef>) -> Stage {
+        if self.proven_release().is_some() {
+            Stage::Enabled
+        } else if !staged.is_empty() || self.may_be_loaded() {
+            // This includes a plugin that is loaded, but not by this agent.
+            Stage::Installed
+        } else {
+            Stage::Absent
+        }
+    }
+
+    /// The release to report as loaded.
+    fn loaded_release(&self) -> Option<&ReleaseRef> {
+        if let Some(proven) = self.proven_release() {
+            return Some(proven);
+        }
+        // The leader takes `loaded: None` for a finished removal. So while Kong may still run the
+        // plugin, name a release even though none is proven.
+        let is_removal_unconfirmed = self.spec.enabled.is_none() && self.may_be_loaded();
+        if is_removal_unconfirmed {
+            return self.spec.staged.first();
+        }
+        None
+    }
+
+    /// The release that the spec asks to test in a scratch Kong, once it has passed.
+    fn preflighted_release(&self) -> Option<&ReleaseRef> {
+        let release = self.spec.preflight.as_ref()?;
+        let level = reconcile::preflight_level(self.spec);
+        let has_passed = self.attempts.has_passed_under_grant(self.plugin, self.spec.grant, release, level);
+        has_passed.then_some(release)
     }
 
     fn failure(&self) -> Option<&Failure> {
@@ -147,15 +154,24 @@ impl PluginReport<'_> {
         self.observed.kong.facts.state == KongState::Running
     }
 
-    /// Whether Kong reports the plugin as loaded, or its removal is incomplete. Until the removal
-    /// is complete, a reload may load the plugin at any moment.
+    /// Whether a running Kong has the plugin loaded, or may load it at any moment.
     fn may_be_loaded(&self) -> bool {
-        let observed = self.observed;
-        let is_removal_incomplete = self.spec.enabled.is_none()
-            && (observed.rollback_due || !reconcile::is_gone(self.plugin, self.spec, observed));
-        let loaded = observed.kong.loaded.as_ref();
-        is_removal_incomplete
-            || loaded.is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()))
+        if !self.is_kong_running() {
+            return false;
+        }
+        // Until a removal is complete, any reload may load the plugin again.
+        if self.is_removal_incomplete() {
+            return true;
+        }
+        let loaded = self.observed.kong.loaded.as_ref();
+        loaded.is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()))
+    }
+
+    fn is_removal_incomplete(&self) -> bool {
+        if self.spec.enabled.is_some() {
+            return false;
+        }
+        self.observed.rollback_due || !reconcile::is_gone(self.plugin, self.spec, self.observed)
     }
 
     /// The last proven release. It counts as loaded until Kong itself reports something else.
@@ -175,7 +191,7 @@ impl PluginReport<'_> {
     }
 
     /// Whether Kong runs what the spec enables: that release, or none.
-    fn runs_wanted_release(&self) -> bool {
+    fn runs_as_specified(&self) -> bool {
         match (self.proven_release(), &self.spec.enabled) {
             (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
             (None, None) => true,
@@ -225,7 +241,7 @@ impl PluginReport<'_> {
             return StepWord::Failed;
         }
         match stage {
-            Stage::Enabled if self.runs_wanted_release() => {
+            Stage::Enabled if self.runs_as_specified() => {
                 let has_drifted =
                     self.observed.damaged.contains_key(self.plugin) || self.is_dropped_from_conf();
                 if has_drifted {
@@ -236,81 +252,8 @@ impl PluginReport<'_> {
             }
             Stage::Absent if self.spec.staged.is_empty() => StepWord::Absent,
             // The spec enables no release, and Kong has none proven.
-            Stage::Installed if self.runs_wanted_release() => StepWord::Staged,
+            Stage::Installed if self.runs_as_specified() => StepWord::Staged,
             _ => StepWord::Pending,
         }
-    }
-
-    /// Finds why the work on the plugin does not go on.
-    fn find_wait(&self, staged: &BTreeSet<ReleaseRef>) -> Option<Failure> {
-        if self.is_done(staged) {
-            return None;
-        }
-        let last_wait = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
-        // Kong's state is a reason to wait only while the agent still has to change Kong.
-        if self.runs_wanted_release() || self.failure().is_some() {
-            return last_wait;
-        }
-
-        match self.observed.kong.facts.state {
-            KongState::Down => {
-                last_wait.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
-            }
-            KongState::Stopped => Some(Failure::new(
-                Code::KONG_STOPPED,
-                "Kong's master process is stopped",
-            )),
-            KongState::Running | KongState::Unknown => last_wait,
-        }
-    }
-
-    /// Whether nothing is left to do, so that an earlier reason to wait is out of date.
-    fn is_done(&self, staged: &BTreeSet<ReleaseRef>) -> bool {
-        let is_repair_waiting = self.is_kong_running()
-            && self
-                .attempts
-                .repeated_wait(self.plugin, self.spec.grant)
-                .is_some()
-            && reconcile::needs_repair(self.plugin, self.spec, self.observed);
-        let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
-        let has_wanted_files = staged.iter().map(ReleaseRef::placement).eq(wanted_files);
-        self.runs_wanted_release()
-            && has_wanted_files
-            && !self.observed.rollback_due
-            && !is_repair_waiting
-    }
-
-    /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
-    fn find_wait_for_start(&self) -> Option<Failure> {
-        let release = self.observed.proven.listed.get(self.plugin)?;
-        let enabled = self.spec.enabled.as_ref()?;
-        let is_down = self.observed.kong.facts.state == KongState::Down;
-        let is_in_place = release.is_same_as(enabled)
-            && self.observed.next_start.awaits(self.plugin)
-            && !self.is_dropped_from_conf();
-        if !is_down || !is_in_place {
-            return None;
-        }
-        let version = &release.version;
-        let message = format!("Kong is not running; {version} is in place for its next start");
-        Some(Failure::new(Code::AWAITS_START, message))
-    }
-
-    /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
-    fn find_kept_release(&self) -> Option<Failure> {
-        let release = self.observed.proven.listed.get(self.plugin)?;
-        let enabled = self.spec.enabled.as_ref()?;
-        let has_change_failed = !release.is_same_as(enabled) && self.failure().is_some();
-        let was_arranged =
-            self.observed.next_start.last_arranged(self.plugin) == Some(release.digest);
-        if !has_change_failed || !was_arranged {
-            return None;
-        }
-        let version = &release.version;
-        let message = format!(
-            "the node keeps {version}, because {} does not load there",
-            enabled.version
-        );
-        Some(Failure::new(Code::FIX_KEPT, message))
     }
 }

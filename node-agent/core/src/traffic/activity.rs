@@ -22,17 +22,20 @@ impl Activity {
     /// Requests have arrived since the last sample.
     pub fn record(&mut self, now: Timestamp) {
         self.last_request = now;
-        // `now < latest` means that the clock was set back.
-        let begins_burst = self
-            .bursts
-            .back()
-            .is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS);
-        if begins_burst {
+        if self.begins_burst(now) {
             self.bursts.push_back(now);
         }
         if self.bursts.len() > REGULAR_BURSTS {
             self.bursts.pop_front();
         }
+    }
+
+    fn begins_burst(&self, now: Timestamp) -> bool {
+        let Some(&latest) = self.bursts.back() else {
+            return true;
+        };
+        let was_clock_set_back = now < latest;
+        was_clock_set_back || now.since(latest) >= BURST_MS
     }
 
     /// Whether a watch would probably see a request: the silence is shorter than the last two
@@ -41,6 +44,7 @@ impl Activity {
         let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else {
             return false;
         };
+        // Three bursts have two pauses between them.
         let two_pauses_ms = latest.since(*first);
         let is_regular = self.bursts.len() == REGULAR_BURSTS && two_pauses_ms <= 2 * WATCH_MS;
         if is_regular {

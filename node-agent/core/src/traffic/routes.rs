@@ -27,7 +27,8 @@ use backlog::Backlog;
 const RELOAD_GAP_MS: u64 = 300;
 /// Delayed answers are seldom older than this many reloads and outages.
 const MAX_GAPS: usize = 16;
-/// Ranking more routes than this takes a large part of the time for a report.
+/// If not all routes fit into a report, they are ranked to choose some. That is slow for more
+/// routes than this.
 const MANY_ROUTES: usize = 1_000;
 /// With many routes, this pause lets only every second report rank them.
 const MANY_ROUTES_PAUSE_MS: u64 = 900;
@@ -45,7 +46,7 @@ pub struct RouteRecorder {
 
     selectors: RouteWatches,
     watches: BTreeMap<String, RouteWatch>,
-    /// Why no request can be attributed to a route.
+    /// Why no request can be attributed to a route. That makes even routes that were found useless.
     blind_spot: Option<String>,
 
     report: RouteReport,
@@ -63,18 +64,22 @@ struct Gap {
 struct RouteWatch {
     started_at: Timestamp,
     first_reload_at: Option<Timestamp>,
-    /// The routes, or why they are unknown. `None` until the gateway has looked them up.
-    routes: Option<Result<Arc<RouteSet>, String>>,
+    routes: Routes,
 }
 
-/// What the node can report about the routes of a watch.
-enum Lookup<'a> {
-    /// The gateway has not looked them up yet.
+/// The result of the gateway's search for the routes of a watch.
+#[derive(Debug)]
+enum Routes {
     Pending,
-    Unknown {
-        cause: &'a String,
-    },
-    Found(&'a RouteSet),
+    Unknown { cause: String },
+    Found(Arc<RouteSet>),
+}
+
+/// What a report says about a watch, apart from its figures.
+#[derive(PartialEq)]
+enum Outline<'a> {
+    Unknown { cause: &'a String },
+    RouteCount(u32),
 }
 
 impl RouteWatch {
@@ -83,15 +88,12 @@ impl RouteWatch {
         self.first_reload_at.unwrap_or(self.started_at)
     }
 
-    /// A `blind_spot` of the node makes even routes that were found useless.
-    fn find_routes<'a>(&'a self, blind_spot: Option<&'a String>) -> Lookup<'a> {
-        if let Some(cause) = blind_spot {
-            return Lookup::Unknown { cause };
-        }
-        match &self.routes {
-            None => Lookup::Pending,
-            Some(Err(cause)) => Lookup::Unknown { cause },
-            Some(Ok(set)) => Lookup::Found(set),
+    /// What a report would say now. `None` while the watch has nothing to report.
+    fn outline<'a>(&'a self, blind_spot: &'a Option<String>) -> Option<Outline<'a>> {
+        match (blind_spot, &self.routes) {
+            (Some(cause), _) | (None, Routes::Unknown { cause }) => Some(Outline::Unknown { cause }),
+            (None, Routes::Found(set)) => Some(Outline::RouteCount(set.route_count)),
+            (None, Routes::Pending) => None,
         }
     }
 }
@@ -109,7 +111,7 @@ impl RouteRecorder {
             let watch = RouteWatch {
                 started_at: now,
                 first_reload_at: None,
-                routes: None,
+                routes: Routes::Pending,
             };
             self.watches.insert(key.clone(), watch);
         }
@@ -133,7 +135,11 @@ impl RouteRecorder {
 
     pub fn set_routes(&mut self, mut sets: RouteSets) {
         for (key, watch) in &mut self.watches {
-            watch.routes = sets.remove(key);
+            watch.routes = match sets.remove(key) {
+                Some(Ok(set)) => Routes::Found(set),
+                Some(Err(cause)) => Routes::Unknown { cause },
+                None => Routes::Pending,
+            };
         }
     }
 
@@ -180,7 +186,8 @@ impl RouteRecorder {
 
     /// Notes that the outage still lasts.
     pub fn extend_outage(&mut self, now: Timestamp) {
-        self.add_gap(self.gaps.back().map_or(now, |gap| gap.after), now);
+        let outage_start = self.gaps.back().map_or(now, |gap| gap.after);
+        self.add_gap(outage_start, now);
     }
 
     /// Adds a gap, or widens the last one if the two overlap.
@@ -263,21 +270,17 @@ impl RouteRecorder {
         if !self.has_watches() {
             return self.report != RouteReport::default();
         }
-        // Compare an outline of each watch: its number of routes, or why they are unknown.
         let present = self.watches.iter().filter_map(|(key, watch)| {
-            match watch.find_routes(self.blind_spot.as_ref()) {
-                Lookup::Pending => None,
-                Lookup::Unknown { cause } => Some((key, Err(cause))),
-                Lookup::Found(set) => Some((key, Ok(set.route_count))),
-            }
+            let outline = watch.outline(&self.blind_spot)?;
+            Some((key, outline))
         });
         let reported = self
             .report
             .watches
             .iter()
             .map(|(key, routes)| match &routes.unknown {
-                Some(cause) => (key, Err(cause)),
-                None => (key, Ok(routes.route_count)),
+                Some(cause) => (key, Outline::Unknown { cause }),
+                None => (key, Outline::RouteCount(routes.route_count)),
             });
         present.ne(reported)
     }
@@ -294,8 +297,8 @@ impl RouteRecorder {
             .watches
             .values()
             .filter_map(|watch| match &watch.routes {
-                Some(Ok(set)) => Some((set, watch.changed_at())),
-                Some(Err(_)) | None => None,
+                Routes::Found(set) => Some((set, watch.changed_at())),
+                Routes::Pending | Routes::Unknown { .. } => None,
             });
         // The ledger keeps running sums for these changes, which makes their reports cheap.
         self.ledger.follow(changes);
@@ -305,15 +308,14 @@ impl RouteRecorder {
             self.report.all = self.ledger.all().clone();
         }
         for (key, watch) in &self.watches {
-            let routes = match watch.find_routes(self.blind_spot.as_ref()) {
-                Lookup::Pending => continue,
-                Lookup::Unknown { cause } => WatchedRoutes {
+            let routes = match (&self.blind_spot, &watch.routes) {
+                (None, Routes::Pending) => continue,
+                (Some(cause), _) | (None, Routes::Unknown { cause }) => WatchedRoutes {
                     unknown: Some(cause.clone()),
                     ..WatchedRoutes::default()
                 },
-                Lookup::Found(set) => self.ledger.report(set, watch.changed_at()),
+                (None, Routes::Found(set)) => self.ledger.report(set, watch.changed_at()),
             };
-            // If not all routes fit into the report, the ledger has ranked them to choose some.
             let has_ranked_many = routes.omits_routes && routes.route_count as usize > MANY_ROUTES;
             if has_ranked_many {
                 self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);

@@ -101,11 +101,12 @@ impl Tally {
 
     /// Keeps the limits after an entry of `plugin` was added. A noisy plugin loses its own entries.
     fn evict_oldest(&mut self, plugin: &str) {
-        let indices: Vec<_> = (0..self.errors.len())
-            .filter(|index| self.errors[*index].plugin == plugin)
-            .collect();
-        if indices.len() > MAX_ENTRIES_PER_PLUGIN {
-            self.errors.remove(indices[0]);
+        let is_of_plugin = |error: &LuaError| error.plugin == plugin;
+        let plugin_entries = self.errors.iter().filter(|error| is_of_plugin(error)).count();
+        if plugin_entries > MAX_ENTRIES_PER_PLUGIN
+            && let Some(oldest) = self.errors.iter().position(is_of_plugin)
+        {
+            self.errors.remove(oldest);
         } else if self.errors.len() > MAX_ENTRIES {
             self.errors.remove(0);
         }
@@ -163,8 +164,10 @@ fn key(error: &LuaError) -> impl Ord {
     )
 }
 
-/// The common beginning of two patterns. But if one message is only a copy of the other with its
-/// secrets scrubbed out, returns the pattern of the unscrubbed one.
+/// The common beginning of two patterns: `no user ann` and `no user bob` share `no user `.
+///
+/// A message may have had secrets scrubbed out: `no …` may be a copy of `no such user`. Such a copy
+/// does not shorten the pattern.
 fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
     if new.is_scrubbed_from(existing) {
         return existing.pattern.clone();

@@ -85,15 +85,16 @@ impl Workers {
 
     /// New workers mean a reload if the agent has announced one, or if nothing else explains them.
     fn are_new_workers_from_reload(&self, sample: &TrafficSample, now: Timestamp) -> bool {
+        if self.is_reload_announced() {
+            return true;
+        }
         // Only the first sample brings the history from Kong's logs.
         let is_first_sample = sample.history.is_some();
-        // nginx replaces crashed workers, and the workers of one reload may appear over several
-        // samples.
-        let has_other_cause = is_first_sample
-            || !sample.crashes.is_empty()
-            || is_recent(self.crashed_at, now)
-            || is_recent(self.reloaded_at, now);
-        self.is_reload_announced() || !has_other_cause
+        let may_replace_crashed = !sample.crashes.is_empty() || is_recent(self.crashed_at, now);
+        // The workers of one reload may appear over several samples.
+        let may_be_from_last_reload = is_recent(self.reloaded_at, now);
+        let has_other_cause = is_first_sample || may_replace_crashed || may_be_from_last_reload;
+        !has_other_cause
     }
 
     fn is_reload_announced(&self) -> bool {

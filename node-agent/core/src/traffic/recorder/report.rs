@@ -74,22 +74,27 @@ impl Recorder {
         let Some((reported_at, last)) = &self.last_report else {
             return true;
         };
-        let interval_ms = match self.pace(now) {
+        if self.is_report_urgent {
+            return true;
+        }
+
+        // With `abs_diff`, reports continue after the clock was set back.
+        let has_interval_passed = now.0.abs_diff(reported_at.0) >= self.report_interval_ms(now);
+        let may_have_requests = self.is_active(now) || self.routes.is_awaited(now);
+        let has_new_counts = may_have_requests || last.errors != report.errors || last.watches != report.watches;
+        if has_new_counts && has_interval_passed {
+            return true;
+        }
+        without_counts(last) != without_counts(report)
+    }
+
+    fn report_interval_ms(&self, now: Timestamp) -> u64 {
+        match self.pace(now) {
             // The figures by route would be those of the last report, so skip one interval.
             Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
-        };
-        // With `abs_diff`, reports continue after the clock was set back.
-        let has_interval_passed = now.0.abs_diff(reported_at.0) >= interval_ms;
-        let has_new_counts = self.is_active(now)
-            || self.routes.is_awaited(now)
-            || last.errors != report.errors
-            || last.watches != report.watches;
-        if self.is_report_urgent || (has_new_counts && has_interval_passed) {
-            return true;
         }
-        without_counts(last) != without_counts(report)
     }
 }
 
@@ -101,7 +106,7 @@ fn without_counts(report: &TrafficReport) -> TrafficReport {
         ..report.clone()
     };
 
-    // Of a watch's counts, keep only whether it has seen enough requests and time.
+    // Reduce a watch's requests and its time each to 1 if they are enough, and else to 0.
     for watch in report.watches.values_mut() {
         watch.requests = watch
             .requests

@@ -1,0 +1,84 @@
+//! Decides when the files of a plugin's former release can be deleted from the node.
+//!
+//! The node keeps the releases that the spec names (`staged`), and the *proven* one, which Kong was
+//! last seen to run. A *placement* is a release with the method that installed its files.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::mutant::Mutant;
+use kctl_shared::spec::{KongState, ReleaseRef};
+
+use crate::reconcile::is_down_with_proven_conf;
+use crate::action::Action;
+use super::PluginPlanner;
+
+impl PluginPlanner<'_> {
+    /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
+    /// ARCHITECTURE.md).
+    pub(super) fn plan_delete(&self) -> Option<Action> {
+        let is_pausing = self
+            .attempts
+            .is_pausing(self.plugin, self.spec.grant, self.now);
+        if is_pausing || self.may_kong_need_old_files() {
+            return None;
+        }
+
+        let proven = self.observed.proven.listed.get(self.plugin);
+        let needed: BTreeSet<_> = self
+            .spec
+            .staged
+            .iter()
+            .chain(proven)
+            .map(ReleaseRef::placement)
+            .collect();
+        let stored = self.observed.stored.get(self.plugin)?;
+        let placement = stored
+            .iter()
+            .find(|placement| !needed.contains(*placement))?;
+        Some(Action::Delete {
+            plugin: self.plugin.clone(),
+            placement: placement.clone(),
+        })
+    }
+
+    /// Whether Kong could still load files of the plugin that the spec no longer names.
+    fn may_kong_need_old_files(&self) -> bool {
+        let kong = &self.observed.kong;
+        // Workers from before a reload may load any file. A mutant is a bug that tests switch on.
+        if kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted() {
+            return true;
+        }
+        if self.spec.enabled.is_some() {
+            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
+            return !has_switched_release;
+        }
+        // A plugin that others listed is not loaded from kctl's files, which were never linked.
+        if self.is_foreign() {
+            return false;
+        }
+
+        let is_proven = self.observed.proven.listed.contains_key(self.plugin);
+        self.is_listed() || self.may_be_loaded() || is_proven
+    }
+
+    fn may_be_loaded(&self) -> bool {
+        let kong = &self.observed.kong;
+        if kong.facts.state != KongState::Running {
+            return false;
+        }
+        match &kong.loaded {
+            Some(loaded) => loaded.contains_key(self.plugin.as_str()),
+            // It is unknown what Kong has loaded.
+            None => true,
+        }
+    }
+
+    /// Whether Kong is down, and both its written and its prepared configuration have the release
+    /// to enable.
+    fn starts_as_wanted(&self) -> bool {
+        let kong = &self.observed.kong;
+        is_down_with_proven_conf(self.observed)
+            && kong.prepared_link_dir == kong.conf_link_dir
+            && self.is_enabled_release_proven()
+    }
+}

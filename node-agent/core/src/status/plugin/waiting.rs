@@ -1,0 +1,95 @@
+//! Finds the reason that a plugin's status gives for why the node waits.
+//!
+//! `spec.enabled` is the release that Kong should run. `observed.proven` has the one that Kong was
+//! last seen to run, or an *arranged* one: a release that the agent put into kong.conf while Kong
+//! was down.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongState, ReleaseRef};
+
+use crate::reconcile;
+use super::PluginReport;
+
+impl PluginReport<'_> {
+    /// `staged` has the releases whose files are on the node.
+    pub(super) fn find_reason_to_wait(&self, staged: &BTreeSet<ReleaseRef>) -> Option<Failure> {
+        self.find_wait_for_start()
+            .or_else(|| self.find_kept_release())
+            .or_else(|| self.find_obstacle(staged))
+    }
+
+    /// Finds why the work on the plugin does not go on.
+    fn find_obstacle(&self, staged: &BTreeSet<ReleaseRef>) -> Option<Failure> {
+        if self.is_done(staged) {
+            return None;
+        }
+        let last_wait = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
+        // Kong's state is a reason to wait only while the agent still has to change Kong.
+        if self.runs_as_specified() || self.failure().is_some() {
+            return last_wait;
+        }
+
+        match self.observed.kong.facts.state {
+            KongState::Down => {
+                last_wait.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
+            }
+            KongState::Stopped => Some(Failure::new(
+                Code::KONG_STOPPED,
+                "Kong's master process is stopped",
+            )),
+            KongState::Running | KongState::Unknown => last_wait,
+        }
+    }
+
+    /// Whether nothing is left to do, so that an earlier reason to wait is out of date.
+    fn is_done(&self, staged: &BTreeSet<ReleaseRef>) -> bool {
+        if self.observed.rollback_due || self.is_repair_waiting() {
+            return false;
+        }
+        let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
+        let has_wanted_files = staged.iter().map(ReleaseRef::placement).eq(wanted_files);
+        self.runs_as_specified() && has_wanted_files
+    }
+
+    /// Whether the running Kong needs a repair, which has had to wait more than once.
+    fn is_repair_waiting(&self) -> bool {
+        let keeps_waiting = self.attempts.repeated_wait(self.plugin, self.spec.grant).is_some();
+        self.is_kong_running() && keeps_waiting && reconcile::needs_repair(self.plugin, self.spec, self.observed)
+    }
+
+    /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
+    fn find_wait_for_start(&self) -> Option<Failure> {
+        let release = self.observed.proven.listed.get(self.plugin)?;
+        let enabled = self.spec.enabled.as_ref()?;
+        let is_down = self.observed.kong.facts.state == KongState::Down;
+        let is_in_place = release.is_same_as(enabled)
+            && self.observed.next_start.awaits(self.plugin)
+            && !self.is_dropped_from_conf();
+        if !is_down || !is_in_place {
+            return None;
+        }
+        let version = &release.version;
+        let message = format!("Kong is not running; {version} is in place for its next start");
+        Some(Failure::new(Code::AWAITS_START, message))
+    }
+
+    /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
+    fn find_kept_release(&self) -> Option<Failure> {
+        let release = self.observed.proven.listed.get(self.plugin)?;
+        let enabled = self.spec.enabled.as_ref()?;
+        let has_change_failed = !release.is_same_as(enabled) && self.failure().is_some();
+        let was_arranged =
+            self.observed.next_start.last_arranged(self.plugin) == Some(release.digest);
+        if !has_change_failed || !was_arranged {
+            return None;
+        }
+        let version = &release.version;
+        let message = format!(
+            "the node keeps {version}, because {} does not load there",
+            enabled.version
+        );
+        Some(Failure::new(Code::FIX_KEPT, message))
+    }
+}

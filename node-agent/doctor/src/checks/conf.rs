@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 use strsim::damerau_levenshtein as distance;
 
 use crate::facts::Conf;
@@ -22,27 +23,11 @@ const MAX_TYPOS: usize = 2;
 const CHARS_PER_TYPO: usize = 3;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let path = facts.conf_path.display();
     let conf = match &facts.conf {
+        // An earlier failure has kept the doctor from reading the file.
         None => return Vec::new(),
         Some(Ok(conf)) => conf,
-        Some(Err(failure)) => {
-            let fix = match failure.code {
-                Code::CONF_MISSING | Code::CONF_NOT_A_FILE | Code::CONF_IS_NGINX => {
-                    "pass the file that Kong is started with: --conf FILE".into()
-                }
-                Code::CONF_EMPTY => {
-                    format!(
-                        "restore {path}; the agent keeps copies under backup/ in its state \
-                         directory"
-                    )
-                }
-                Code::CONF_UNREADABLE => "run this as root".into(),
-                Code::CONF_UTF16 => format!("save {path} as UTF-8, then run the doctor again"),
-                _ => format!("correct {path} as the message says"),
-            };
-            return vec![Finding::of(failure).fix(fix)];
-        }
+        Some(Err(failure)) => return vec![report_unusable_file(facts, failure)],
     };
 
     let mut findings = Vec::new();
@@ -60,6 +45,25 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.extend(ignored_lines::check_duplicate_keys(facts, conf));
     findings.extend(check_plugin_list(facts, conf));
     findings
+}
+
+fn report_unusable_file(facts: &Facts, failure: &Failure) -> Finding {
+    let path = facts.conf_path.display();
+    let fix = match failure.code {
+        Code::CONF_MISSING | Code::CONF_NOT_A_FILE | Code::CONF_IS_NGINX => {
+            "pass the file that Kong is started with: --conf FILE".into()
+        }
+        Code::CONF_EMPTY => {
+            format!(
+                "restore {path}; the agent keeps copies under backup/ in its state \
+                 directory"
+            )
+        }
+        Code::CONF_UNREADABLE => "run this as root".into(),
+        Code::CONF_UTF16 => format!("save {path} as UTF-8, then run the doctor again"),
+        _ => format!("correct {path} as the message says"),
+    };
+    Finding::of(failure).fix(fix)
 }
 
 /// Keys below a `[section]`, which Kong does not see.
@@ -136,12 +140,8 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     };
 
     lines
-        .filter(|line| {
-            !line.key.is_empty()
-                && !line.value.is_empty()
-                && !known_keys.contains(&line.key)
-                && !has_open_prefix(&line.key)
-        })
+        .filter(|line| !line.key.is_empty() && !line.value.is_empty())
+        .filter(|line| !is_accepted_by_kong(&line.key, known_keys))
         .map(|line| {
             report_unknown_key(
                 facts,
@@ -175,11 +175,10 @@ fn guess_intended_key(
     }
 }
 
-/// Whether the key has a prefix after which Kong accepts any name.
-fn has_open_prefix(key: &str) -> bool {
-    ["nginx_", "pluginserver_", "vault_"]
-        .iter()
-        .any(|prefix| key.starts_with(prefix))
+fn is_accepted_by_kong(key: &str, known_keys: &BTreeSet<String>) -> bool {
+    // After these prefixes, Kong accepts any name.
+    let open_prefixes = ["nginx_", "pluginserver_", "vault_"];
+    known_keys.contains(key) || open_prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
 fn report_unknown_key(
@@ -240,23 +239,7 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
 
     let place = format!("line {} of {}", line.number, facts.conf_path.display());
     if line.value.is_empty() {
-        // Suggest the bundled plugins, and all others that are in use.
-        let mut names: Vec<String> = vec!["bundled".into()];
-        names.extend(
-            facts
-                .in_use()
-                .into_iter()
-                .flatten()
-                .filter(|name| !facts.dialect.bundles(name))
-                .cloned(),
-        );
-        let text = format!("plugins = {}", names.join(","));
-        let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
-        return Some(
-            Finding::error(Code::PLUGINS_EMPTY, message)
-                .fix(facts.then_load(&format!("change it to `{text}`")))
-                .repair_with_consent(Repair::replace_line(line.number, text)),
-        );
+        return Some(report_empty_list(facts, line, &place));
     }
 
     if line.names().first()? != "off" {
@@ -267,4 +250,22 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
         Finding::warning(Code::PLUGINS_OFF, message)
             .fix(facts.then_load("remove `off` to load plugins")),
     )
+}
+
+fn report_empty_list(facts: &Facts, line: &Line, place: &str) -> Finding {
+    // Suggest the bundled plugins, and all others that are in use.
+    let mut names: Vec<String> = vec!["bundled".into()];
+    names.extend(
+        facts
+            .in_use()
+            .into_iter()
+            .flatten()
+            .filter(|name| !facts.dialect.bundles(name))
+            .cloned(),
+    );
+    let text = format!("plugins = {}", names.join(","));
+    let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
+        Finding::error(Code::PLUGINS_EMPTY, message)
+            .fix(facts.then_load(&format!("change it to `{text}`")))
+            .repair_with_consent(Repair::replace_line(line.number, text))
 }

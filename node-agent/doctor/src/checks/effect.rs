@@ -3,12 +3,18 @@
 //! A setting takes two steps: `kong prepare` renders kong.conf into the prefix (the *prepared*
 //! configuration), and a reload loads that. The checks find a file that Kong rejects, a change that
 //! is stuck before either step, and settings that come from another file or from variables.
+//!
+//! `facts.rendered` is the result of the doctor's own `kong prepare` with kong.conf, in a scratch
+//! prefix. `Repair::Load` makes `kctl doctor --fix` take both steps.
+
+mod leaked_lua_path;
 
 use std::collections::BTreeSet;
 
 use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 
+use crate::facts::PreparedConf;
 use crate::origin::{Difference, Origin, difference, origin};
 use crate::{Facts, Finding, Repair};
 
@@ -24,15 +30,15 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         Origin::EditedConf => Some(report_unprepared_changes(facts, &difference)),
         Origin::Environment => report_overrides(facts, &difference),
     });
-    findings.extend(check_leaked_lua_path(facts));
+    findings.extend(leaked_lua_path::check_leaked_lua_path(facts));
     findings.extend(check_reloaded(facts));
     findings
 }
 
 /// Finds a kong.conf that `kong prepare` rejects.
 fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
-    // A file that cannot be read has its own finding.
-    let (Some(Ok(_readable)), Some(Err(failure))) = (&facts.conf, &facts.rendered) else {
+    let (Some(_readable_conf), Some(Err(failure))) = (facts.conf(), &facts.rendered) else {
+        // Either Kong has not rejected the file, or it is unreadable and has its own finding.
         return None;
     };
     let is_from_nginx =
@@ -220,80 +226,6 @@ fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Find
     )
 }
 
-/// Finds entries of Kong's Lua path that came from the `LUA_PATH` of a shell.
-fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
-    let leaked_path = facts.prepared()?.leaked_lua_path.join(";");
-    if leaked_path.is_empty() {
-        return None;
-    }
-
-    if let Some((name, directory)) = find_plugin_on_leaked_path(facts, &leaked_path) {
-        let sentence = format!(
-            "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` \
-             command"
-        );
-        return Some(
-            Finding::error(Code::LUA_PATH_LEAKED, sentence)
-                .about(name)
-                .detail(format!(
-                    "its files are in {directory}, which only {leaked_path} covers; the next \
-                     `kong` command without that LUA_PATH loses them"
-                ))
-                .fix(format!(
-                    "add {leaked_path} to lua_package_path in {}, then without LUA_PATH: {}",
-                    facts.conf_name(),
-                    facts.load_command()
-                )),
-        );
-    }
-
-    Some(
-        Finding::warning(
-            Code::LUA_PATH_LEAKED,
-            "Kong's Lua path contains the LUA_PATH of a shell that ran a `kong` command",
-        )
-        .detail(format!(
-            "it adds {leaked_path}; the next `kong` command without that LUA_PATH removes it again"
-        ))
-        .fix(format!(
-            "add the entries you need to lua_package_path, then without LUA_PATH: {}",
-            facts.load_command()
-        ))
-        .repair_with_consent(Repair::Load),
-    )
-}
-
-/// Finds a plugin that the next start will lack, because only the leaked entries lead to its files.
-/// Returns its name and its folder.
-fn find_plugin_on_leaked_path<'a>(
-    facts: &'a Facts,
-    leaked_path: &str,
-) -> Option<(&'a str, String)> {
-    let missing_plugins = facts
-        .load_failures
-        .iter()
-        .flatten()
-        .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER);
-    // The root of an entry such as `/opt/lua/?.lua` is the part before the `?`.
-    let roots: Vec<&str> = leaked_path
-        .split(';')
-        .filter_map(|entry| entry.split_once('?'))
-        .map(|(root, _)| root)
-        .collect();
-    for name in missing_plugins.filter_map(|load_failure| load_failure.plugin.as_deref()) {
-        if let Some(files) = facts.plugins.get(name)
-            && let Some(handler) = files.handlers.first()
-            && roots
-                .iter()
-                .any(|root| !root.is_empty() && handler.starts_with(root))
-        {
-            let folder = handler.parent().unwrap_or(handler);
-            return Some((name, folder.display().to_string()));
-        }
-    }
-    None
-}
-
 /// Finds a configuration that was prepared but never reloaded.
 fn check_reloaded(facts: &Facts) -> Option<Finding> {
     let prepared = facts.prepared()?;
@@ -301,11 +233,7 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
     if !facts.is_running() || facts.log.reload_error.is_some() {
         return None;
     }
-    // Without an answer of the Admin API, check whether the workers are older than the prepared
-    // files.
-    let differs =
-        compare_running_with_prepared(facts).unwrap_or(facts.processes.older_than_prepared);
-    if !differs {
+    if !differs_from_running_kong(facts, prepared) {
         return None;
     }
     let mut finding = Finding::warning(
@@ -322,19 +250,18 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
     Some(finding.fix(facts.reload_command()).repair(Repair::Load))
 }
 
-/// Whether the Admin API reports other plugins or another Lua path than the prepared ones. `None`
-/// if it reports neither setting.
-fn compare_running_with_prepared(facts: &Facts) -> Option<bool> {
-    let prepared = facts.prepared()?;
-    let running_kong = facts.root()?;
-    let running_path = running_kong.lua_package_path.as_ref();
+/// Whether Kong runs with other plugins or another Lua path than the prepared ones.
+fn differs_from_running_kong(facts: &Facts, prepared: &PreparedConf) -> bool {
+    // Both come from the Admin API's answer to `GET /`.
+    let running_path = facts.root().and_then(|root| root.lua_package_path.as_ref());
     let running_names = facts.running_plugin_list();
     if running_path.is_none() && running_names.is_none() {
-        return None;
+        // The only evidence left is whether the workers are older than the prepared files.
+        return facts.processes.older_than_prepared;
     }
 
     let has_other_plugins = running_names.is_some_and(|names| {
         facts.dialect.expand_bundled(&names) != facts.dialect.expand_bundled(&prepared.names)
     });
-    Some(has_other_plugins || running_path.is_some_and(|path| *path != prepared.lua_path))
+    has_other_plugins || running_path.is_some_and(|path| *path != prepared.lua_path)
 }

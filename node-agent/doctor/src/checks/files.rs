@@ -120,11 +120,13 @@ fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Find
     // could otherwise trick root into making any file world-readable.
     let mut kong_dirs = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
-        let may_escape = file.iter().any(|part| part == "..");
-        match find_kong_dir(file, name) {
-            Some(root) if !may_escape => kong_dirs.push(root),
-            _ => return finding,
+        if file.iter().any(|part| part == "..") {
+            return finding;
         }
+        let Some(kong_dir) = find_kong_dir(file, name) else {
+            return finding;
+        };
+        kong_dirs.push(kong_dir);
     }
 
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on

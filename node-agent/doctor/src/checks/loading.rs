@@ -8,16 +8,16 @@
 //! The [`Origin`] says where the running Kong took its settings from: this kong.conf, another file,
 //! or environment variables.
 
+mod in_use;
+
 use std::collections::BTreeSet;
 
-use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
 use kctl_shared::codes::Code;
-use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 
 use super::misplaced;
-use crate::facts::{LoadFailure, PluginFiles};
+use crate::facts::{Conf, LoadFailure, PluginFiles};
 use crate::origin::{Origin, origin};
 use crate::{Facts, Finding, Repair, Severity};
 
@@ -31,8 +31,8 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         None => find_missing_plugins(facts),
     };
     findings.extend(facts.untested_reason.as_ref().map(report_untested));
-    findings.extend(check_used_plugins(facts));
-    findings.extend(check_declarative_config(facts));
+    findings.extend(in_use::check_used_plugins(facts));
+    findings.extend(in_use::check_declarative_config(facts));
 
     let has_error = findings
         .iter()
@@ -64,7 +64,7 @@ fn report_untested(failure: &Failure) -> Finding {
 
 /// The names that the next start loads.
 fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
-    let conf = facts.conf().filter(|conf| conf.plugin_list_error.is_none());
+    let conf = conf_with_readable_list(facts);
     let is_set_elsewhere = matches!(origin(facts), Origin::Environment | Origin::OtherConf(_));
     // If the list does not come from this kong.conf, or cannot be read there, take it from the
     // output of the last `kong prepare`.
@@ -73,6 +73,11 @@ fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
         _ => &conf?.names,
     };
     Some(facts.dialect.expand_bundled(names))
+}
+
+/// kong.conf, unless its text does not tell the plugins, as with a reference to a vault.
+fn conf_with_readable_list(facts: &Facts) -> Option<&Conf> {
+    facts.conf().filter(|conf| conf.plugin_list_error.is_none())
 }
 
 /// Reports a plugin that the scratch Kong could not load.
@@ -220,17 +225,21 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
         add: Vec::new(),
         remove: vec![name.to_owned()],
     };
-    // Ask first if healthy workers still run the plugin, if it may be in use, or if the
-    // node may have it after all, as Lua files or in a plugin server.
-    let is_serving = facts.is_loaded(name) && !has_worker_init_error(facts);
-    let is_use_unknown = used.is_none() && facts.is_running();
-    let may_be_installed =
-        facts.plugins.get(name).is_some_and(PluginFiles::may_exist) || facts.servers.are_used;
-    if is_serving || is_use_unknown || may_be_installed {
+    if needs_consent_to_remove(facts, name) {
         finding.repair_with_consent(repair)
     } else {
         finding.repair(repair)
     }
+}
+
+/// Whether healthy workers still run the plugin, it may be in use, or the node may have it after
+/// all, as Lua files or in a plugin server.
+fn needs_consent_to_remove(facts: &Facts, name: &str) -> bool {
+    let is_serving = facts.is_loaded(name) && !has_worker_init_error(facts);
+    let is_use_unknown = facts.in_use().is_none() && facts.is_running();
+    let may_be_installed =
+        facts.plugins.get(name).is_some_and(PluginFiles::may_exist) || facts.servers.are_used;
+    is_serving || is_use_unknown || may_be_installed
 }
 
 /// Finds missing plugins from the files alone, for when no scratch Kong could run.
@@ -272,137 +281,5 @@ fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<F
     Some(
         misplaced::diagnose_listed_plugin(facts, name)
             .unwrap_or_else(|| offer_removal(facts, finding, name)),
-    )
-}
-
-/// Finds plugins that a configuration uses, but that the next start would not load.
-fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
-    let (Some(used), Some(listed)) = (facts.in_use(), next_start_plugins(facts)) else {
-        return Vec::new();
-    };
-    let lists_bundled = listed.iter().any(|name| facts.dialect.bundles(name));
-    // The answer to `GET /`, if it shows the running Kong's list.
-    let root = facts
-        .root()
-        .filter(|root| root.configured_plugins.is_some());
-    // Kong may load plugins that its list does not name, such as bundled ones that kctl does not
-    // know.
-    let is_loaded_implicitly =
-        |name: &str| root.is_some_and(|root| root.loads_implicitly(name, lists_bundled));
-    used.iter()
-        .filter(|name| !listed.contains(*name) && !is_loaded_implicitly(name))
-        .map(|name| report_not_enabled(facts, name, Some(describe_uses(facts, name))))
-        .collect()
-}
-
-/// Tells which configurations use the plugin, and what the list has instead.
-fn describe_uses(facts: &Facts, name: &str) -> String {
-    let list = match (origin(facts), facts.conf(), facts.prepared()) {
-        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
-            format!(
-                "Kong has `{} = {}`",
-                facts.plugins_key(),
-                prepared.names.join(",")
-            )
-        }
-        (_, Some(conf), _) => {
-            format!(
-                "`{} = {}` in {}",
-                facts.plugins_key(),
-                conf.names.join(","),
-                facts.conf_name()
-            )
-        }
-        _ => "the list does not contain it".to_owned(),
-    };
-
-    match facts.api.uses.get(name).map(Vec::as_slice) {
-        Some(uses @ [first, ..]) => {
-            let more = if uses.len() > 1 {
-                format!(" and {} more", uses.len() - 1)
-            } else {
-                String::new()
-            };
-            let count = plural::count(uses.len(), "configuration");
-            let reference = plural::verb(uses.len(), "reference");
-            format!("{count} {reference} it ({first}{more}); {list}")
-        }
-        _ => format!("a configuration references it; {list}"),
-    }
-}
-
-/// Reports a plugin that is in use but not listed. `uses` describes the configurations that
-/// reference it.
-fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Finding {
-    let message = format!("{name} is in use but not enabled");
-    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
-    finding.details.extend(uses);
-    if facts.is_running() {
-        finding =
-            finding.detail("Kong will NOT start again on this node, and it rejects every reload");
-    }
-
-    // The advice depends on whether the node has the plugin, and on where its list is set.
-    let is_installed = facts.dialect.bundles(name)
-        || facts.servers.plugins.contains(name)
-        || facts
-            .plugins
-            .get(name)
-            .is_some_and(|files| !files.handlers.is_empty() && !files.schemas.is_empty());
-    let is_editable = facts
-        .conf()
-        .is_some_and(|conf| conf.plugin_list_error.is_none());
-    let add = format!("add {name} to {}", facts.setting(facts.plugins_key()));
-    if !is_installed && let Some(misplaced) = misplaced::diagnose_files(facts, name) {
-        return finding
-            .detail(&misplaced.message)
-            .fix(format!("{add}; {}", misplaced.fix));
-    }
-    if !is_installed {
-        return finding
-            .detail(format!(
-                "the files of {name} are not on this node's Lua path"
-            ))
-            .fix(format!(
-                "install {name} here and add it to `{}`, or delete its configurations in Kong",
-                facts.plugins_key()
-            ));
-    }
-
-    if origin(facts) == Origin::Environment {
-        return finding.fix(format!(
-            "add {name} to KONG_PLUGINS where Kong is started, then restart Kong"
-        ));
-    }
-    let finding = finding.fix(facts.then_load(&add));
-    if is_editable {
-        finding.repair(Repair::List {
-            add: vec![name.to_owned()],
-            remove: Vec::new(),
-        })
-    } else {
-        finding
-    }
-}
-
-fn check_declarative_config(facts: &Facts) -> Option<Finding> {
-    let failure = facts.declarative_error.as_ref()?;
-    if let Some(name) = find_plugin_name(&failure.message)
-        && failure.message.contains(phrases::NOT_ENABLED)
-    {
-        // `check_used_plugins` has reported it then.
-        if facts.in_use().is_some_and(|used| used.contains(&name)) {
-            return None;
-        }
-        let finding = report_not_enabled(facts, &name, None).because(failure);
-        return Some(finding.detail("the declarative configuration refers to it"));
-    }
-    Some(
-        Finding::error(
-            Code::DECLARATIVE_CONFIG_INVALID,
-            "Kong rejects the declarative configuration of this node",
-        )
-        .because(failure)
-        .fix("correct the file that declarative_config names, then reload"),
     )
 }

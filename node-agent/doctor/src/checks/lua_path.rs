@@ -48,7 +48,7 @@ fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
     let finding = Finding::warning(Code::LUA_PATH_MISWRITTEN, message)
         .detail("Lua replaces `?` with the module's name; through this entry it finds no plugin")
         .fix(advise_new_path(facts, &corrected));
-    // Only a value on one line can be replaced.
+    // `--fix` replaces one line of kong.conf, so that line must have the whole path that Kong uses.
     let line = facts.conf().and_then(|conf| conf.line("lua_package_path"));
     if let Some(line) = line
         && line.value == path
@@ -98,13 +98,7 @@ fn diagnose_entry(entry: &str) -> Option<Mistake> {
         return mistake("is empty", String::new());
     }
 
-    let parts: Vec<&str> = unquoted
-        .split([':', ',', ' '])
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-        .collect();
-    let are_all_paths = parts.iter().all(|part| part.starts_with(['/', '.']));
-    if parts.len() > 1 && are_all_paths {
+    if let Some(parts) = split_at_wrong_separators(unquoted) {
         let entries: Vec<_> = parts.into_iter().map(correct_entry).collect();
         return mistake(
             "has several paths, which must be separated by `;`",
@@ -136,6 +130,17 @@ fn diagnose_entry(entry: &str) -> Option<Mistake> {
         .map_or(unquoted, |(root, _)| root)
         .trim_end_matches('/');
     mistake("has no `?`", format!("{root}/?.lua"))
+}
+
+/// The paths in an entry such as `/a/?.lua:/b/?.lua`. `None` unless it has several.
+fn split_at_wrong_separators(entry: &str) -> Option<Vec<&str>> {
+    let parts: Vec<&str> = entry
+        .split([':', ',', ' '])
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .collect();
+    let are_all_paths = parts.iter().all(|part| part.starts_with(['/', '.']));
+    (parts.len() > 1 && are_all_paths).then_some(parts)
 }
 
 /// Describes the folder that relative entries start from, for messages.

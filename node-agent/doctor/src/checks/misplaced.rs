@@ -27,14 +27,11 @@ pub fn diagnose_files(facts: &Facts, name: &str) -> Option<Finding> {
         .plugins
         .get(name)
         .filter(|files| !are_complete(files))?;
-    if files.folders_named_lua.is_empty() {
-        return Some(report_wrong_folder(
-            facts,
-            name,
-            files.found_elsewhere.as_ref()?,
-        ));
+    if !files.folders_named_lua.is_empty() {
+        return Some(report_folders(name, files));
     }
-    Some(report_folders(name, files))
+    let actual_dir = files.found_elsewhere.as_ref()?;
+    Some(report_wrong_folder(facts, name, actual_dir))
 }
 
 fn are_complete(files: &PluginFiles) -> bool {
@@ -99,10 +96,21 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     } else {
         vec![right_name.clone()]
     };
+    let corrected_list = replace_in_list(key, &conf.names, name, &add);
+
+    let finding = finding.fix(facts.advise_setting(key, &corrected_list));
+    Some(finding.repair(Repair::List {
+        add,
+        remove: vec![name.to_owned()],
+    }))
+}
+
+/// The value for the setting `key`: `names`, with `replacements` in place of `wrong_name`.
+fn replace_in_list(key: &str, names: &[String], wrong_name: &str, replacements: &[String]) -> String {
     let mut corrected_list: Vec<&str> = Vec::new();
-    for listed in &conf.names {
-        if listed == name {
-            corrected_list.extend(add.iter().map(String::as_str));
+    for listed in names {
+        if listed == wrong_name {
+            corrected_list.extend(replacements.iter().map(String::as_str));
         } else {
             corrected_list.push(listed);
         }
@@ -111,24 +119,12 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     if key != "plugins" {
         corrected_list.retain(|name| *name != "bundled");
     }
-
-    let finding = finding.fix(facts.advise_setting(key, &corrected_list.join(",")));
-    Some(finding.repair(Repair::List {
-        add,
-        remove: vec![name.to_owned()],
-    }))
+    corrected_list.join(",")
 }
 
 /// Reports a plugin whose files are in `actual_dir`, where Lua does not look.
 fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> Finding {
-    // The user may have listed the LuaRocks package (`kong-plugin-foo`) instead of the plugin
-    // (`foo`). The folder then has the right name.
-    let folder = actual_dir
-        .file_name()
-        .and_then(|name| name.to_str())
-        .unwrap_or(listed_name);
-    let is_rock_name = folder.len() < listed_name.len() && is_folder_of(folder, listed_name);
-    let name = if is_rock_name { folder } else { listed_name };
+    let name = find_real_name(listed_name, actual_dir);
     let path = lua_path::correct_path(origin::lua_path(facts));
     let place = actual_dir.display();
     let expected_dir = find_expected_dir(&path, &facts.working_dir, name, actual_dir);
@@ -149,7 +145,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     };
 
     let mut fix = suggest_fix(facts, &path, name, actual_dir, expected_dir.as_deref());
-    if is_rock_name {
+    if name != listed_name {
         fix = format!(
             "replace `{listed_name}` with `{name}` in `{}`; {fix}",
             facts.plugins_key()
@@ -170,12 +166,22 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     ))
 }
 
+/// The plugin's name. The user may have listed the LuaRocks package (`kong-plugin-foo`) instead of
+/// the plugin (`foo`), and the folder then has the right name.
+fn find_real_name<'a>(listed_name: &'a str, actual_dir: &'a Path) -> &'a str {
+    let Some(folder) = actual_dir.file_name().and_then(|name| name.to_str()) else {
+        return listed_name;
+    };
+    let is_rock_name = folder.len() < listed_name.len() && is_folder_of(folder, listed_name);
+    if is_rock_name { folder } else { listed_name }
+}
+
 /// Finds where the files should be: `kong/plugins/NAME` below the entry of the Lua path that is
 /// nearest to `actual_dir`. Ignores kctl's own entries (`gen/N`), and relative entries that lead to
-/// an unrelated place. `directory` is Kong's working directory.
+/// an unrelated place.
 fn find_expected_dir(
     path: &str,
-    directory: &Path,
+    working_dir: &Path,
     name: &str,
     actual_dir: &Path,
 ) -> Option<PathBuf> {
@@ -187,13 +193,14 @@ fn find_expected_dir(
         else {
             continue;
         };
-        let folder = directory.join(root.trim_start_matches("./"));
-        let is_link_dir = folder
+        let folder = working_dir.join(root.trim_start_matches("./"));
+        let is_kctls_entry = folder
             .parent()
             .is_some_and(|parent| parent.ends_with("gen"));
-        // Any two absolute paths share the component `/`.
-        let is_related = root.starts_with('/') || count_shared_components(&folder, actual_dir) > 1;
-        if is_related && !is_link_dir {
+        // Any two absolute paths share the component `/`, so that one does not count.
+        let is_near_files = count_shared_components(&folder, actual_dir) > 1;
+        let is_related = root.starts_with('/') || is_near_files;
+        if is_related && !is_kctls_entry {
             roots.push(folder);
         }
     }

@@ -4,9 +4,6 @@
 //! In a finding, `says` quotes Kong, `fix` is the advice for the user, and `repair` is what
 //! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf, and `root` is the
 //! Admin API's answer to `GET /`.
-//!
-//! A reload (`Repair::Load`) can repair an error of the running workers if the plugins on disk load
-//! by now, which a test in a second Kong has shown.
 
 use kctl_agent_core::gateway::UncaughtError;
 use kctl_kong::admin_api::Readiness;
@@ -96,15 +93,21 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
         "fix the plugin that Kong names and reload, or remove it from `{}`",
         facts.plugins_key()
     ));
-    let finding = if facts.has_passed_load_test() {
-        finding.repair(Repair::Load)
-    } else {
-        finding
-    };
+    let finding = offer_reload_if_plugins_load(facts, finding);
     Some(Finding {
         subject: find_plugin_name(logged_error),
         ..finding
     })
+}
+
+/// A reload repairs an error of the running workers if the plugins on disk load by now. The doctor
+/// has tested that in a scratch Kong.
+fn offer_reload_if_plugins_load(facts: &Facts, finding: Finding) -> Finding {
+    if facts.has_passed_load_test() {
+        finding.repair(Repair::Load)
+    } else {
+        finding
+    }
 }
 
 fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
@@ -130,21 +133,26 @@ fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
 /// Finds a node that no longer applies changes of plugin configurations. Kong cannot rebuild its
 /// plugins iterator while a plugin is in use that it has not loaded.
 fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
-    let root = facts.root();
+    let Some(root) = facts.root() else {
+        // The logged error may be out of date, so it counts only if the Admin API gave no answer.
+        let is_logged = facts.log.stale_iterator.is_some();
+        return is_logged.then(|| report_stale_iterator(facts, &[]));
+    };
     // The Admin API calls the plugins in use "enabled", and the loaded ones "available".
-    let missing: Vec<&str> = root.map_or_else(Vec::new, |root| {
-        root.enabled
-            .iter()
-            .filter(|name| !root.available.contains_key(*name))
-            .map(String::as_str)
-            .collect()
-    });
-    // The logged error may be out of date, so use it only if the Admin API gave no answer.
-    let is_logged = root.is_none() && facts.log.stale_iterator.is_some();
-    if missing.is_empty() && !is_logged {
+    let missing: Vec<&str> = root
+        .enabled
+        .iter()
+        .filter(|name| !root.available.contains_key(*name))
+        .map(String::as_str)
+        .collect();
+    if missing.is_empty() {
         return None;
     }
+    Some(report_stale_iterator(facts, &missing))
+}
 
+/// `missing` has the plugins that are in use but not loaded, as far as their names are known.
+fn report_stale_iterator(facts: &Facts, missing: &[&str]) -> Finding {
     let plugins = if missing.is_empty() {
         "a plugin".to_owned()
     } else {
@@ -163,15 +171,15 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
         "enable {plugins} on this node, or delete the configurations that use it"
     ));
     let are_all_listed = missing.iter().all(|name| facts.is_in_conf(name));
-    let finding = if are_all_listed && facts.has_passed_load_test() {
-        finding.repair(Repair::Load)
+    let finding = if are_all_listed {
+        offer_reload_if_plugins_load(facts, finding)
     } else {
         finding
     };
-    Some(match missing.as_slice() {
+    match missing {
         [one] => finding.about(*one),
         _ => finding,
-    })
+    }
 }
 
 fn report_lua_errors(
@@ -218,12 +226,11 @@ fn check_crashes(facts: &Facts) -> Option<Finding> {
 }
 
 fn check_admin_api(facts: &Facts) -> Option<Finding> {
-    let failure = facts
-        .api
-        .root
-        .as_ref()
-        .and_then(|root| root.as_ref().err())
-        .or(facts.api.status_failure.as_ref())?;
+    let failure = match &facts.api.root {
+        Some(Err(failure)) => failure,
+        // The Admin API is fine or absent, but the Status API may have failed.
+        _ => facts.api.status_failure.as_ref()?,
+    };
 
     let finding = match failure.code {
         Code::ADMIN_API_BROKEN => report_broken_admin_api(facts, failure),
@@ -268,11 +275,7 @@ fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
         .and_then(|other| other.plugin.clone())
         .or_else(|| find_plugin_name(error));
 
-    if facts.has_passed_load_test() {
-        finding.repair(Repair::Load)
-    } else {
-        finding
-    }
+    offer_reload_if_plugins_load(facts, finding)
 }
 
 fn check_readiness(facts: &Facts) -> Option<Finding> {

@@ -27,7 +27,7 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             .detail(format!("`{shown}` is not in effect"))
             .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
 
-        let edits = replace_lines(&setting.lines, setting.corrected_line());
+        let edits = Repair::Lines(replace_lines(&setting.lines, setting.corrected_line()));
         // A line without a value gets no repair, because there is nothing to put into effect.
         findings.push(if setting.value.is_empty() {
             finding
@@ -43,7 +43,8 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 
 /// Finds keys that are set on several lines. Kong uses only the last one.
 pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
-    // No person wrote this text: it has a further line for each variable.
+    // For a Kong that is configured by `KONG_…` variables, kctl has generated this text. It adds a
+    // line for each variable, so repeated keys are no mistake.
     if facts.conf_source == ConfSource::Environment {
         return Vec::new();
     }
@@ -69,22 +70,11 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
     // The values of all lines in one, for the keys whose values can be merged.
     let merged_value = duplicate.merged_value();
 
-    // Name the plugins that Kong misses because of the ignored lines.
     if key == facts.plugins_key() {
-        let effective_names = intended_names(&last.value);
-        let mut ignored_names = merged_value
-            .as_deref()
-            .map(intended_names)
-            .unwrap_or_default();
-        ignored_names.retain(|name| !effective_names.contains(name));
-        if !ignored_names.is_empty() {
-            finding = finding.detail(format!(
-                "only in lines that Kong ignores: {}",
-                ignored_names.join(", ")
-            ));
-        }
+        finding.details.extend(describe_ignored_plugins(&last.value, merged_value.as_deref()));
     } else {
-        // Only other keys get a subject. The rules that link findings tell the two cases by that.
+        // When findings are linked to their causes, one without a subject is taken to be about the
+        // list of plugins. So any other key must be named.
         finding = finding.about(key);
     }
     if key == "lua_package_path" {
@@ -95,44 +85,43 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
         }
     }
 
-    // The repair deletes the earlier lines. It asks first if the merged value differs from Kong's.
-    let mut edits: Vec<LineEdit> = earlier
-        .iter()
-        .flat_map(|setting| setting.lines.clone())
-        .map(LineEdit::delete)
-        .collect();
     let finding = finding.fix(facts.then_load(&duplicate.advice()));
-    Some(match merged_value {
-        Some(value) if value == last.value => finding.repair(Repair::Lines(edits)),
-        Some(value) => {
-            let line = conf
-                .text
-                .as_ref()
-                .map(|text| text.line_with(key, &value))
-                .unwrap_or_default();
-            // The last setting may span several lines, which the merged value replaces.
-            for number in last.lines.clone() {
-                if number == effective_line {
-                    edits.push(LineEdit::replace(number, line.clone()));
-                } else {
-                    edits.push(LineEdit::delete(number));
-                }
-            }
-            finding.repair_with_consent(Repair::Lines(edits))
-        }
-        None => finding,
-    })
+    let Some(merged_value) = merged_value else {
+        return Some(finding);
+    };
+
+    let earlier_lines = earlier.iter().flat_map(|setting| setting.lines.clone());
+    let mut edits: Vec<LineEdit> = earlier_lines.map(LineEdit::delete).collect();
+    if merged_value == last.value {
+        return Some(finding.repair(Repair::Lines(edits)));
+    }
+    // The merged value differs from the one that Kong uses, so ask first.
+    let last_lines: Vec<usize> = last.lines.clone().collect();
+    edits.extend(replace_lines(&last_lines, line_with_value(conf, key, &merged_value)));
+    Some(finding.repair_with_consent(Repair::Lines(edits)))
+}
+
+/// Names the plugins that Kong misses because of the ignored lines, if there are any.
+fn describe_ignored_plugins(effective_list: &str, merged_list: Option<&str>) -> Option<String> {
+    let effective_names = intended_names(effective_list);
+    let mut ignored_names = merged_list.map(intended_names).unwrap_or_default();
+    ignored_names.retain(|name| !effective_names.contains(name));
+    if ignored_names.is_empty() {
+        return None;
+    }
+    Some(format!("only in lines that Kong ignores: {}", ignored_names.join(", ")))
+}
+
+/// The file's line for `key`, with another value.
+fn line_with_value(conf: &Conf, key: &str, value: &str) -> String {
+    conf.text.as_ref().map(|text| text.line_with(key, value)).unwrap_or_default()
 }
 
 /// Reports a plugin list that Kong splits into wrong names.
 pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
     let written = conf.values.get(list.key).cloned().unwrap_or_default();
     let names = list.names.join(",");
-    let line = conf
-        .text
-        .as_ref()
-        .map(|text| text.line_with(list.key, &names))
-        .unwrap_or_default();
+    let line = line_with_value(conf, list.key, &names);
     Finding::error(
         list.code(),
         format!("{}: {}", facts.conf_path.display(), list.explanation()),
@@ -143,14 +132,14 @@ pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Fi
         list.names.join(", ")
     ))
     .fix(facts.then_load(&format!("change it to `{}`", list.corrected_line())))
-    .repair(replace_lines(&list.lines, line))
+    .repair(Repair::Lines(replace_lines(&list.lines, line)))
 }
 
 /// Replaces the first of `lines` with `text`, and deletes the others.
-fn replace_lines(lines: &[usize], text: String) -> Repair {
+fn replace_lines(lines: &[usize], text: String) -> Vec<LineEdit> {
     let mut edits: Vec<LineEdit> = lines.iter().copied().map(LineEdit::delete).collect();
     if let Some(first) = edits.first_mut() {
         first.new_text = Some(text);
     }
-    Repair::Lines(edits)
+    edits
 }

@@ -1,0 +1,160 @@
+//! Finds plugins that are *in use*, because a configuration in Kong refers to them, but that are
+//! missing in the list of plugins. Kong does not start or reload like that.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
+
+use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::phrases;
+use kctl_shared::codes::Code;
+use kctl_shared::plural;
+
+use crate::origin::{Origin, origin};
+use crate::{Facts, Finding, Repair};
+use super::{conf_with_readable_list, next_start_plugins};
+use crate::checks::misplaced;
+
+/// Finds plugins that a configuration uses, but that the next start would not load.
+pub(super) fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
+    let (Some(used), Some(listed)) = (facts.in_use(), next_start_plugins(facts)) else {
+        return Vec::new();
+    };
+    let lists_bundled = listed.iter().any(|name| facts.dialect.bundles(name));
+    used.iter()
+        .filter(|name| !listed.contains(*name) && !is_loaded_implicitly(facts, name, lists_bundled))
+        .map(|name| report_not_enabled(facts, name, Some(describe_uses(facts, name))))
+        .collect()
+}
+
+/// Whether the running Kong loads a plugin that its list does not name, such as a bundled one that
+/// kctl does not know.
+fn is_loaded_implicitly(facts: &Facts, name: &str, lists_bundled: bool) -> bool {
+    // This is the Admin API's answer to `GET /`.
+    let Some(root) = facts.root() else {
+        return false;
+    };
+    let shows_its_list = root.configured_plugins.is_some();
+    shows_its_list && root.loads_implicitly(name, lists_bundled)
+}
+
+/// Quotes the list of plugins: from the last `kong prepare` unless it comes from this kong.conf.
+fn describe_list(facts: &Facts) -> String {
+    match (origin(facts), facts.conf(), facts.prepared()) {
+        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
+            format!(
+                "Kong has `{} = {}`",
+                facts.plugins_key(),
+                prepared.names.join(",")
+            )
+        }
+        (_, Some(conf), _) => {
+            format!(
+                "`{} = {}` in {}",
+                facts.plugins_key(),
+                conf.names.join(","),
+                facts.conf_name()
+            )
+        }
+        _ => "the list does not contain it".to_owned(),
+    }
+}
+
+/// Tells which configurations use the plugin, and what the list has instead.
+fn describe_uses(facts: &Facts, name: &str) -> String {
+    let list = describe_list(facts);
+    match facts.api.uses.get(name).map(Vec::as_slice) {
+        Some(uses @ [first, ..]) => {
+            let more = if uses.len() > 1 {
+                format!(" and {} more", uses.len() - 1)
+            } else {
+                String::new()
+            };
+            let count = plural::count(uses.len(), "configuration");
+            let reference = plural::verb(uses.len(), "reference");
+            format!("{count} {reference} it ({first}{more}); {list}")
+        }
+        _ => format!("a configuration references it; {list}"),
+    }
+}
+
+/// Reports a plugin that is in use but not listed. `uses` describes the configurations that
+/// reference it.
+fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Finding {
+    let message = format!("{name} is in use but not enabled");
+    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
+    finding.details.extend(uses);
+    if facts.is_running() {
+        finding =
+            finding.detail("Kong will NOT start again on this node, and it rejects every reload");
+    }
+
+    if is_installed(facts, name) {
+        advise_listing(facts, finding, name)
+    } else {
+        advise_installing(facts, finding, name)
+    }
+}
+
+fn is_installed(facts: &Facts, name: &str) -> bool {
+    if facts.dialect.bundles(name) || facts.servers.plugins.contains(name) {
+        return true;
+    }
+    let files = facts.plugins.get(name);
+    files.is_some_and(|files| !files.handlers.is_empty() && !files.schemas.is_empty())
+}
+
+fn advise_installing(facts: &Facts, finding: Finding, name: &str) -> Finding {
+    // The node may have the files in a place where Lua does not look.
+    if let Some(misplaced) = misplaced::diagnose_files(facts, name) {
+        let fix = format!("{}; {}", describe_addition(facts, name), misplaced.fix);
+        return finding.detail(&misplaced.message).fix(fix);
+    }
+    finding
+        .detail(format!("the files of {name} are not on this node's Lua path"))
+        .fix(format!(
+            "install {name} here and add it to `{}`, or delete its configurations in Kong",
+            facts.plugins_key()
+        ))
+}
+
+fn describe_addition(facts: &Facts, name: &str) -> String {
+    format!("add {name} to {}", facts.setting(facts.plugins_key()))
+}
+
+fn advise_listing(facts: &Facts, finding: Finding, name: &str) -> Finding {
+    if origin(facts) == Origin::Environment {
+        return finding.fix(format!(
+            "add {name} to KONG_PLUGINS where Kong is started, then restart Kong"
+        ));
+    }
+    let finding = finding.fix(facts.then_load(&describe_addition(facts, name)));
+    if conf_with_readable_list(facts).is_some() {
+        finding.repair(Repair::List {
+            add: vec![name.to_owned()],
+            remove: Vec::new(),
+        })
+    } else {
+        finding
+    }
+}
+
+pub(super) fn check_declarative_config(facts: &Facts) -> Option<Finding> {
+    let failure = facts.declarative_error.as_ref()?;
+    if let Some(name) = find_plugin_name(&failure.message)
+        && failure.message.contains(phrases::NOT_ENABLED)
+    {
+        // `check_used_plugins` has reported it then.
+        if facts.in_use().is_some_and(|used| used.contains(&name)) {
+            return None;
+        }
+        let finding = report_not_enabled(facts, &name, None).because(failure);
+        return Some(finding.detail("the declarative configuration refers to it"));
+    }
+    Some(
+        Finding::error(
+            Code::DECLARATIVE_CONFIG_INVALID,
+            "Kong rejects the declarative configuration of this node",
+        )
+        .because(failure)
+        .fix("correct the file that declarative_config names, then reload"),
+    )
+}

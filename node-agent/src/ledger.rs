@@ -32,7 +32,7 @@ pub struct Ledger {
     record: LedgerState,
     /// The number of the newest link directory of this run. It never exceeds the reserved numbers.
     last_link_dir_number: u64,
-    /// The content on the disk.
+    /// The JSON that this process wrote last, to skip writes that would change nothing.
     written: Vec<u8>,
     _lock: File,
 }
@@ -55,6 +55,15 @@ fn with_checksum(body: &[u8]) -> Vec<u8> {
     [format!("{}\n", Digest::of(body)).as_bytes(), body].concat()
 }
 
+fn generate_nonce(config: &Config) -> String {
+    let random = uuid::Uuid::new_v4();
+    if config.ephemeral {
+        nonce::ephemeral(&config.group, random)
+    } else {
+        random.to_string()
+    }
+}
+
 impl Ledger {
     /// Locks the directory and records a start of the agent.
     ///
@@ -73,28 +82,23 @@ impl Ledger {
     /// # Errors
     /// As [`Self::open`].
     pub fn lock(config: &Config) -> Result<Self, Fault> {
-        let Config {
-            state_dir,
-            node,
-            group,
-            ephemeral,
-            ..
-        } = config;
-        let mut ledger = Self::lock_and_read(state_dir)?;
-
-        // The nonce of an ephemeral node names its group, and that of a permanent node names none.
-        let expected_group = ephemeral.then(|| group.as_str());
-        let has_changed_kind_or_group = nonce::group(&ledger.record.nonce) != expected_group;
-        let is_from_image = *ephemeral && ledger.belongs_to_other_node(node);
-        if has_changed_kind_or_group || is_from_image {
-            let random = uuid::Uuid::new_v4();
-            ledger.record.start_over(if *ephemeral {
-                nonce::ephemeral(group, random)
-            } else {
-                random.to_string()
-            });
+        let mut ledger = Self::lock_and_read(&config.state_dir)?;
+        if ledger.is_of_other_installation(config) {
+            ledger.record.start_over(generate_nonce(config));
         }
-        ledger.check_node(state_dir, node)
+        ledger.check_node(&config.state_dir, &config.node)
+    }
+
+    /// Whether the ledger no longer fits `config`, so that the node needs a new nonce.
+    fn is_of_other_installation(&self, config: &Config) -> bool {
+        // Only the nonce of an ephemeral node contains the name of its group.
+        let former_group = nonce::group(&self.record.nonce);
+        if config.ephemeral {
+            former_group != Some(config.group.as_str()) || self.belongs_to_other_node(&config.node)
+        } else {
+            // True if the node was ephemeral before.
+            former_group.is_some()
+        }
     }
 
     /// Locks the directory and reads the file. Without a file, this is a new installation.
@@ -166,7 +170,7 @@ impl Ledger {
         self
     }
 
-    /// Whether an agent or a boot gate uses the directory now.
+    /// Whether a process, such as a running agent, holds the lock on the directory.
     pub fn is_locked(dir: &Path) -> bool {
         File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_err())
     }
@@ -226,7 +230,7 @@ impl Ledger {
         self.written = body;
     }
 
-    /// Accepts a new spec if [`LedgerState::admits`] it. Returns whether anything changed.
+    /// Stores a new spec, the node's desired state. Returns false if the ledger has it already.
     ///
     /// # Errors
     /// `STALE_SPEC` for an older one, `SPEC_CONFLICT` for the same generation with other content.

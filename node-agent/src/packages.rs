@@ -1,4 +1,6 @@
-//! Manages plugin files on the node: how each install method places and removes them.
+//! Manages plugin files on the node: how each install method places and removes them. The method
+//! `store` unpacks a release, `luarocks` installs it as a rock, and `path` uses files that the user
+//! has put on the node.
 //!
 //! - A *placement* is a release with the method that put it on the node.
 //! - Its *slot* is the directory that the agent keeps for it.
@@ -148,7 +150,8 @@ impl Packages {
         };
     }
 
-    /// The plugin's own directory in its slot, or for method `path` where it was found.
+    /// The staged `kong/plugins/<plugin>`. It is in the slot, except with the method `path`: that
+    /// slot has only a [`Note`], a file that records where the user's directory is.
     fn staged_dir(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let slot = self.slot(plugin, placement);
         if let Method::Path { .. } = placement.method
@@ -161,7 +164,7 @@ impl Packages {
             .join(plugin.as_str())
     }
 
-    /// The Lua root above [`Self::staged_dir`], with the modules beside the plugin's own directory.
+    /// The Lua root of the staged files: the directory that contains `kong/plugins` and the extras.
     fn staged_root(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let dir = self.staged_dir(plugin, placement);
         path_method::lua_root(&dir, plugin)
@@ -182,7 +185,7 @@ impl Packages {
         }
     }
 
-    /// The plugin's own directory that Kong loads.
+    /// The plugin's own directory that Kong loads; `None` if that is a missing staged directory.
     fn placed_dir(&self, plugin: &PluginName, placement: &Placement) -> Option<PathBuf> {
         match placement.method.shared_tree() {
             Some(tree) => Some(self.tree(plugin, tree).dir()),
@@ -214,14 +217,17 @@ impl Packages {
         hashes.is_ok_and(|(digest, ..)| digest == placement.digest)
     }
 
-    /// Whether deploying `wanted` replaces files that `before` loads.
+    /// Whether a change from `before` to `wanted` overwrites files that Kong loads. That happens if
+    /// a plugin gets another release in the same shared tree, which holds only one.
     pub fn replaces_loaded_files(&self, wanted: &WantedPlugins, before: &WantedPlugins) -> bool {
         before.listed.iter().any(|(plugin, old)| {
             let Some(new) = wanted.listed.get(plugin) else {
                 return false;
             };
-            let tree = old.method.shared_tree();
-            tree.is_some() && new.method.shared_tree() == tree && new.digest != old.digest
+            let Some(tree) = old.method.shared_tree() else {
+                return false;
+            };
+            new.method.shared_tree() == Some(tree) && new.digest != old.digest
         })
     }
 }

@@ -9,6 +9,7 @@
 //! A *member* is a server of the control plane, and a *spec* is the node's desired state.
 
 mod downloads;
+mod failure_log;
 mod search;
 mod stream;
 mod upload;
@@ -42,6 +43,7 @@ use crate::members::Members;
 use crate::packages::Packages;
 use crate::traffic::Monitor;
 pub use downloads::Downloads;
+use failure_log::FailureLog;
 use search::MemberSearch;
 use stream::OpenStream;
 
@@ -70,13 +72,13 @@ const CLOSED_WITHOUT_TLS_HINT: &str = "the member closed the connection; if the 
 pub struct Identity {
     pub node: String,
     pub group: String,
-    /// The random id of this installation, from the ledger.
+    /// The random id of this installation of the agent.
     pub nonce: String,
     /// The number of this start of the agent.
     pub boot: u64,
     /// For an ephemeral node: how long it may be silent before the cluster forgets it.
     pub forget_after: Option<Duration>,
-    /// The agent runs under `run`, in Kong's container.
+    /// The agent's `run` command has started both the agent and Kong, in one container.
     pub is_supervised: bool,
 }
 
@@ -97,14 +99,15 @@ impl Identity {
     /// It names the plugins whose files the node has. It also names those that `spec` asks for,
     /// because the agent goes on fetching them until a new spec arrives.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
+        // A permanent node has no such time limit.
         let forget_after = self.forget_after?;
-        let stored = packages.stored();
-        let staged_names = spec
+        let on_disk = packages.stored();
+        let wanted_on_disk = spec
             .iter()
             .flat_map(|spec| &spec.plugins)
             .filter(|(_, plugin)| !plugin.staged.is_empty())
             .map(|(name, _)| name);
-        let names = stored.keys().chain(staged_names);
+        let names = on_disk.keys().chain(wanted_on_disk);
         Some(pb::Ephemeral {
             forget_after_ms: forget_after.as_millis().try_into().unwrap_or(u64::MAX),
             plugins: names.map(ToString::to_string).collect(),
@@ -141,6 +144,20 @@ pub struct Session {
     pub monitor: Option<Arc<Monitor>>,
 }
 
+/// Why a stream has ended, or did not begin.
+enum SessionEnd {
+    /// The member names this leader. The address is empty if it knows none.
+    Redirected(String),
+    /// A stream that worked has ended.
+    Closed,
+    /// One side does not accept the other's credentials.
+    Unauthenticated(Fault),
+    /// The control plane does not admit the node, and new credentials would not change that.
+    Refused(Fault),
+    /// The member does not answer as it should.
+    Failed(String),
+}
+
 impl Session {
     /// Runs until `shutdown`. While no control plane answers, the node keeps its present state.
     pub async fn run(self, shutdown: CancellationToken) {
@@ -155,14 +172,10 @@ impl Session {
             let url = search.next_url(|position| self.members.at(position));
             let unreachable_leader = search.unreachable_leader.as_deref();
             let end = tokio::select! {
-                () = shutdown.cancelled() => None,
-                end = self.connect(&url, instance, unreachable_leader) => Some(end),
+                () = shutdown.cancelled() => return self.close_connection(),
+                end = self.connect(&url, instance, unreachable_leader) => end,
             };
-
-            // Drop the handle that downloads share, so that the connection closes.
-            self.current
-                .send_if_modified(|current| current.channel.take().is_some());
-            let Some(end) = end else { return };
+            self.close_connection();
             if let SessionEnd::Unauthenticated(fault) | SessionEnd::Refused(fault) = &end {
                 self.rejection.send_replace(Some(fault.clone()));
             }
@@ -199,6 +212,12 @@ impl Session {
         }
     }
 
+    /// Drops the handle that downloads share, so that the connection closes.
+    fn close_connection(&self) {
+        self.current
+            .send_if_modified(|current| current.channel.take().is_some());
+    }
+
     /// Builds the first message of a stream.
     fn hello(&self, instance: u64) -> AgentBody {
         let accepted = self.accepted.borrow().clone();
@@ -231,15 +250,8 @@ impl Session {
         instance: u64,
         unreachable_leader: Option<&str>,
     ) -> SessionEnd {
-        // No session begins with an expired certificate.
-        self.certificates.reread();
-        match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
-            Ok(()) => {}
-            // The node never registered, so only a token helps.
-            Err(fault) if fault.code == Code::NODE_NOT_FOUND => {
-                return SessionEnd::Unauthenticated(fault);
-            }
-            Err(fault) => return fault.into(),
+        if let Err(end) = self.renew_expired_certificate(url).await {
+            return end;
         }
 
         let channel = match self.dialer.connect(url, TIMEOUTS).await {
@@ -260,13 +272,7 @@ impl Session {
 
         let mut member =
             AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
-        let mut request = tonic::Request::new(ReceiverStream::new(messages));
-        // A follower redirects unless its leader is the one in this header. `-` matches no leader.
-        if let Ok(unreachable_leader) = unreachable_leader.unwrap_or("-").parse() {
-            request
-                .metadata_mut()
-                .insert(REDIRECT_UNLESS, unreachable_leader);
-        }
+        let request = build_request(messages, unreachable_leader);
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return self.explain_failed_call(leader::fault(status)),
@@ -284,6 +290,17 @@ impl Session {
         OpenStream::new(self, &welcome, &outgoing, status)
             .serve(&mut incoming)
             .await
+    }
+
+    /// Renews the node's certificate if it has expired, because no session could begin with it.
+    async fn renew_expired_certificate(&self, url: &str) -> Result<(), SessionEnd> {
+        self.certificates.reread();
+        let outcome = Box::pin(self.certificates.renew_expired(&self.dialer, url)).await;
+        outcome.map_err(|fault| match fault.code {
+            // The node never registered, so only a token helps.
+            Code::NODE_NOT_FOUND => SessionEnd::Unauthenticated(fault),
+            _ => fault.into(),
+        })
     }
 
     /// Converts the error of a stream that did not open. If the node has no certificate, the cause
@@ -318,64 +335,23 @@ impl Session {
     }
 }
 
-/// Logs why sessions fail. The agent retries for as long as it lives, so a cause is logged only if
-/// it differs from the last one.
-#[derive(Default)]
-struct FailureLog {
-    /// The last cause; empty after a session that worked. For a fault this is only its code,
-    /// because the message may contain the time.
-    logged_cause: String,
-}
-
-impl FailureLog {
-    fn record(&mut self, url: &str, end: &SessionEnd) {
-        match end {
-            SessionEnd::Redirected(_) => {}
-            SessionEnd::Closed => self.logged_cause.clear(),
-            SessionEnd::Unauthenticated(fault) | SessionEnd::Refused(fault)
-                if self.logged_cause == fault.code => {}
-            SessionEnd::Unauthenticated(fault) => {
-                tracing::error!(
-                    %url, %fault, hint = fault.hint,
-                    "no session with these credentials; retrying"
-                );
-                self.logged_cause = fault.code.clone().into();
-            }
-            SessionEnd::Refused(fault) => {
-                tracing::error!(
-                    %url, %fault, hint = fault.hint,
-                    "the control plane rejects this agent"
-                );
-                self.logged_cause = fault.code.clone().into();
-            }
-            SessionEnd::Failed(why) if *why == self.logged_cause => {
-                tracing::debug!(%url, %why, "no session");
-            }
-            SessionEnd::Failed(why) => {
-                tracing::warn!(%url, %why, "no session with the control plane; retrying");
-                self.logged_cause.clone_from(why);
-            }
-        }
-    }
-}
-
 fn random_backoff(failures: u32) -> Duration {
     let limit_ms = (BASE_PAUSE_MS << failures.min(MAX_DOUBLINGS)).min(MAX_PAUSE_MS);
     Duration::from_millis(rand::rng().random_range(MIN_PAUSE_MS..=limit_ms))
 }
 
-/// Why a stream has ended, or did not begin.
-enum SessionEnd {
-    /// The member names this leader. The address is empty if it knows none.
-    Redirected(String),
-    /// A stream that worked has ended.
-    Closed,
-    /// One side does not accept the other's credentials.
-    Unauthenticated(Fault),
-    /// The control plane does not admit the node, and new credentials would not change that.
-    Refused(Fault),
-    /// The member does not answer as it should.
-    Failed(String),
+/// Builds the call that opens a stream. Its header tells a follower to redirect the agent to the
+/// leader, unless that is `unreachable_leader`.
+fn build_request(
+    messages: mpsc::Receiver<pb::AgentMessage>,
+    unreachable_leader: Option<&str>,
+) -> tonic::Request<ReceiverStream<pb::AgentMessage>> {
+    const MATCHES_NO_LEADER: &str = "-";
+    let mut request = tonic::Request::new(ReceiverStream::new(messages));
+    if let Ok(leader) = unreachable_leader.unwrap_or(MATCHES_NO_LEADER).parse() {
+        request.metadata_mut().insert(REDIRECT_UNLESS, leader);
+    }
+    request
 }
 
 impl From<pb::Refused> for SessionEnd {

@@ -11,7 +11,8 @@
 //! - *Turns*: the iterations of the main loop. Each tells which releases Kong runs.
 //!
 //! Once Kong is verified to run a new release, that release gets a *watch*: its requests and errors
-//! are counted separately, and its *probes* (test requests) are sent.
+//! are counted separately, and its *probes* (test requests) are sent. A *route watch* is something
+//! else: the leader's request for the figures of the routes that a change affects.
 //!
 //! The [`Pace`] sets how often the monitor measures:
 //!
@@ -19,7 +20,7 @@
 //! |---|---|
 //! | `Idle` | has no traffic |
 //! | `Busy` | has traffic |
-//! | `Compared` | has traffic during a change, which may compare changed nodes with it |
+//! | `Compared` | has traffic during a rollout, and may be the baseline for the changed nodes |
 //! | `ChangedIdle` | was just changed, and has no traffic |
 //! | `Changed` | was just changed, and has or expects traffic |
 //!
@@ -50,7 +51,7 @@ const PROBE_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many readings of the gauges are taken in quick succession at the start.
 const FIRST_READINGS: usize = 3;
 /// How long the agent's start waits for Kong's routes. Without them, the requests from before the
-/// start count only for the node.
+/// start count towards the node's total, but towards no route.
 const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
@@ -58,7 +59,7 @@ pub struct Monitor {
     recorder: Mutex<Recorder>,
     /// Ends the pauses between samples when a change begins.
     change_began: Notify,
-    /// Signals a sample or a watch, either of which may call for a reading of Kong's routes.
+    /// Wakes the task that reads Kong's routes: after a sample, a turn or a new route watch.
     may_need_routes: Notify,
     /// Held from taking a sample until it is recorded, so that samples keep their order.
     sampling_lock: tokio::sync::Mutex<()>,
@@ -99,8 +100,11 @@ impl Monitor {
             self.pause(sample_interval(pace)).await;
             // Until the main loop's first turn, it is unknown which releases the errors belong to.
             // That turn also makes the first report.
-            let has_had_turn = !self.recorder.lock().is_first_turn();
-            if has_had_turn && self.record_sample(gateway).await {
+            if self.is_before_first_turn() {
+                continue;
+            }
+            let has_report_changed = self.record_sample(gateway).await;
+            if has_report_changed {
                 status.send_modify(|status| self.add_to(status));
             }
         }
@@ -110,11 +114,11 @@ impl Monitor {
         loop {
             self.may_need_routes.notified().await;
             // Reading routes needs Kong's version, which is unknown until the first turn.
-            if self.recorder.lock().is_first_turn() {
+            if self.is_before_first_turn() {
                 continue;
             }
-            let watches = self.recorder.lock().routes.list_wanted();
-            gateway.refresh_routes(&watches).await;
+            let route_watches = self.recorder.lock().routes.list_wanted();
+            gateway.refresh_routes(&route_watches).await;
             self.select_routes(gateway);
             let has_news = self.recorder.lock().routes.has_news();
             if has_news {
@@ -147,6 +151,10 @@ impl Monitor {
         self.recorder.lock().pace(Timestamp::now())
     }
 
+    fn is_before_first_turn(&self) -> bool {
+        self.recorder.lock().is_first_turn()
+    }
+
     /// Sleeps for `interval`, or until a change begins.
     async fn pause(&self, interval: Duration) {
         let _elapsed = timeout(interval, self.change_began.notified()).await;
@@ -161,19 +169,13 @@ impl Monitor {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let is_first_turn = self.recorder.lock().is_first_turn();
-        if is_first_turn {
-            // It only reads, so cancelling it is safe.
+        if self.is_before_first_turn() {
+            // The first sample covers requests from before the agent's start, and needs the routes
+            // to attribute them. The call only reads, so cancelling it is safe.
             let _elapsed = timeout(FIRST_ROUTES_TIMEOUT, gateway.read_routes_for_history()).await;
         }
         let sampling_guard = self.sampling_lock.lock().await;
-        // The first turn and the turn after a reload need a fresh sample.
-        let needs_sample = self.recorder.lock().needs_sample();
-        let sample = if needs_sample {
-            self.take_sample(gateway).await
-        } else {
-            None
-        };
+        let sample = self.take_sample_for_turn(gateway).await;
         self.note_outage(gateway);
         let new_watches = self
             .recorder
@@ -192,6 +194,15 @@ impl Monitor {
         }
         self.recorder.lock().update_report(Timestamp::now());
         self.may_need_routes.notify_one();
+    }
+
+    /// Takes a sample if the turn needs a fresh one, as the first does and the one after a reload.
+    async fn take_sample_for_turn(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
+        let needs_sample = self.recorder.lock().needs_sample();
+        if !needs_sample {
+            return None;
+        }
+        self.take_sample(gateway).await
     }
 
     /// Reports on the routes of these changes from now on, and on no others.
@@ -247,17 +258,21 @@ impl Monitor {
     /// soon as the database is gone. Without this check, the new release would be blamed for them.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
         let sample = gateway.sample_traffic()?;
+        if self.suggests_outage(&sample) && gateway.database_outage().is_none() {
+            gateway.check_database().await;
+        }
+        Some(sample)
+    }
+
+    /// Whether the sample has errors that an outage of Kong's database could have caused.
+    fn suggests_outage(&self, sample: &TrafficSample) -> bool {
         let is_in_rollout = matches!(
             self.pace(),
             Pace::Compared | Pace::ChangedIdle | Pace::Changed
         );
         let has_5xx_from_kong = sample.counts.server_errors > sample.counts.upstream_errors;
         let has_lua_errors = !sample.errors.is_empty();
-        let suspects_outage = has_lua_errors || (is_in_rollout && has_5xx_from_kong);
-        if suspects_outage && gateway.database_outage().is_none() {
-            gateway.check_database().await;
-        }
-        Some(sample)
+        has_lua_errors || (is_in_rollout && has_5xx_from_kong)
     }
 
     fn note_outage(&self, gateway: &dyn Traffic) {

@@ -41,82 +41,44 @@ impl Packages {
     /// to the control plane. Others installed them, or kctl did: with `--local`, or before the
     /// cluster was restored from an older backup.
     pub fn discover(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
-        // A plugin may be listed in kong.conf, or in the files of the last `kong prepare`.
-        let listed = [&kong.conf_plugins, &kong.prepared_plugins]
-            .into_iter()
-            .flatten()
-            .flatten();
-        let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
-        let names: BTreeSet<PluginName> = listed
-            .chain(loaded)
-            .filter(|name| !kong.dialect.bundles(name))
-            .filter_map(|name| PluginName::parse(name).ok())
-            .filter(|name| !is_known_to_cluster(name, record))
-            .collect();
-
+        let names = list_unknown_plugins(kong, record);
         let mut cache = self.discovery_cache.lock();
         cache.retain(|plugin, _| names.contains(plugin));
         names
             .into_iter()
-            .map(|plugin| self.describe_plugin(plugin, kong, record, &mut cache))
+            .map(|plugin| match record.proven.listed.get(&plugin) {
+                Some(release) => self.describe_own_plugin(plugin, release, kong),
+                None => describe_foreign_plugin(plugin, kong, &mut cache),
+            })
             .collect()
     }
 
-    /// Describes a discovered plugin for the node's status.
-    fn describe_plugin(
+    /// Describes a plugin that kctl itself has installed, from its release in the ledger.
+    fn describe_own_plugin(
         &self,
         plugin: PluginName,
+        release: &ReleaseRef,
         kong: &KongObservation,
-        record: &LedgerState,
-        cache: &mut DiscoveryCache,
     ) -> FoundPlugin {
-        let loaded_version = kong
-            .loaded
-            .as_ref()
-            .and_then(|loaded| loaded.get(plugin.as_str()));
-        let is_loaded = loaded_version.is_some();
-
-        // If kctl itself has installed the plugin, the ledger describes it.
-        if let Some(release) = record.proven.listed.get(&plugin) {
-            let dir = self.placed_dir(&plugin, &release.placement());
-            // The status shows the version that Kong runs, so it is empty for a plugin that is not
-            // loaded.
-            let version = if is_loaded {
-                release.version.clone()
-            } else {
-                String::new()
-            };
-            return FoundPlugin {
-                plugin,
-                version,
-                digest: Some(release.digest),
-                dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
-                loaded: is_loaded,
-                placed: Some(release.method.clone()),
-                external: false,
-                server: None,
-                set_nginx: release.set_nginx,
-            };
-        }
-
-        // Otherwise look for its files on Kong's Lua path, and take its version from Kong.
-        let known_dir = None;
-        let dir = path_method::find(&plugin, known_dir, kong.lua_path.as_deref()).ok();
-        let digest = dir
-            .as_ref()
-            .and_then(|dir| cached_digest(cache, &plugin, dir));
-        // A plugin without Lua files can only come from a plugin server.
-        let is_external = kong.has_plugin_servers && dir.is_none();
+        let is_loaded = has_loaded(kong, &plugin);
+        let dir = self.placed_dir(&plugin, &release.placement());
+        // The status shows the version that Kong runs, so it is empty for a plugin that is not
+        // loaded.
+        let version = if is_loaded {
+            release.version.clone()
+        } else {
+            String::new()
+        };
         FoundPlugin {
-            server: kong.found_servers.get(&plugin).cloned(),
             plugin,
-            version: loaded_version.cloned().flatten().unwrap_or_default(),
-            digest,
+            version,
+            digest: Some(release.digest),
             dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
             loaded: is_loaded,
-            placed: None,
-            external: is_external,
-            set_nginx: false,
+            placed: Some(release.method.clone()),
+            external: false,
+            server: None,
+            set_nginx: release.set_nginx,
         }
     }
 
@@ -151,7 +113,8 @@ impl Packages {
     /// # Errors
     /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
     pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
-        // Only kctl knows which modules outside the plugin's directory belong to a release.
+        // A release that kctl has installed may have modules outside the plugin's directory.
+        // `repack` includes those.
         if let Some(method) = &found.placed
             && let Some(digest) = found.digest
         {
@@ -192,6 +155,20 @@ impl Packages {
     }
 }
 
+/// The plugins that Kong lists or has loaded, except bundled ones and those of the cluster.
+fn list_unknown_plugins(kong: &KongObservation, record: &LedgerState) -> BTreeSet<PluginName> {
+    let in_kong_conf = kong.conf_plugins.iter().flatten();
+    let in_last_kong_prepare = kong.prepared_plugins.iter().flatten();
+    let in_running_kong = kong.loaded.iter().flatten().map(|(name, _version)| name);
+    in_kong_conf
+        .chain(in_last_kong_prepare)
+        .chain(in_running_kong)
+        .filter(|name| !kong.dialect.bundles(name))
+        .filter_map(|name| PluginName::parse(name).ok())
+        .filter(|name| !is_known_to_cluster(name, record))
+        .collect()
+}
+
 /// Whether the plugin is on the node because the cluster wants it.
 fn is_known_to_cluster(plugin: &PluginName, record: &LedgerState) -> bool {
     let is_proven = record.proven.listed.contains_key(plugin);
@@ -202,9 +179,50 @@ fn is_known_to_cluster(plugin: &PluginName, record: &LedgerState) -> bool {
     let Some(plugin_spec) = spec.plugins.get(plugin) else {
         return false;
     };
-    // A plugin that kctl added to kong.conf just before Kong's start is not proven yet.
-    let awaits_proof = record.managed.contains(plugin) && plugin_spec.enabled.is_some();
+    // If kctl enabled the plugin just before Kong's start, it has not seen Kong run it yet.
+    let has_added_to_kong_conf = record.managed.contains(plugin);
+    let awaits_proof = has_added_to_kong_conf && plugin_spec.enabled.is_some();
     is_proven || awaits_proof
+}
+
+/// Describes a plugin that others have installed, from its files on Kong's Lua path.
+fn describe_foreign_plugin(
+    plugin: PluginName,
+    kong: &KongObservation,
+    cache: &mut DiscoveryCache,
+) -> FoundPlugin {
+    let is_loaded = has_loaded(kong, &plugin);
+    let version = loaded_version(kong, &plugin).unwrap_or_default();
+    let known_dir = None;
+    let dir = path_method::find(&plugin, known_dir, kong.lua_path.as_deref()).ok();
+    let digest = dir
+        .as_ref()
+        .and_then(|dir| cached_digest(cache, &plugin, dir));
+    // A plugin without Lua files can only come from a plugin server.
+    let is_external = kong.has_plugin_servers && dir.is_none();
+    FoundPlugin {
+        server: kong.found_servers.get(&plugin).cloned(),
+        plugin,
+        version,
+        digest,
+        dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
+        loaded: is_loaded,
+        placed: None,
+        external: is_external,
+        set_nginx: false,
+    }
+}
+
+fn has_loaded(kong: &KongObservation, plugin: &PluginName) -> bool {
+    kong.loaded
+        .as_ref()
+        .is_some_and(|versions| versions.contains_key(plugin.as_str()))
+}
+
+/// The plugin's version, if the running Kong reports one.
+fn loaded_version(kong: &KongObservation, plugin: &PluginName) -> Option<String> {
+    let versions = kong.loaded.as_ref()?;
+    versions.get(plugin.as_str())?.clone()
 }
 
 /// The artifact of the release in Go whose files are in `dir`, in an unnamed file in `temporary`.

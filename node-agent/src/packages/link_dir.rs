@@ -15,81 +15,31 @@
 //! A release that is used *in place* needs no link, because Kong finds it on the user's own Lua
 //! path.
 
+mod extras;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kctl_agent_core::reconcile::Conflicts;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::disk::{io_failure, make_dirs, sync_dirs, write_new};
-use kctl_host::{durable, guarded};
+use kctl_host::durable;
 use kctl_kong::installation::resolve::extras_list_path;
 use kctl_package::hash_tree;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;
-
-/// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
-/// Links are relative so that they still work if `lua_dir` is mounted elsewhere.
-fn path_to_lua_dir(path: &str) -> PathBuf {
-    // One level for each directory in `path`, and two for `gen/N`.
-    let depth = path.matches('/').count() + 2;
-    std::iter::repeat_n("..", depth).collect()
-}
-
-/// Checks that `path` stays inside a link directory with these links. The path may come from a
-/// release's metadata that was copied from a directory which another user could write.
-fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
-    let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
-    let passes_link = path
-        .match_indices('/')
-        .any(|(end, _)| links.contains_key(&path[..end]));
-    if is_plain && !passes_link {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!("{path} leads out of it")))
-    }
-}
-
-/// Whether `link` leads to `target`, and that exists.
-fn resolves_to(link: &Path, target: &Path) -> bool {
-    let Ok(actual) = fs::canonicalize(link) else {
-        return false;
-    };
-    fs::canonicalize(target).is_ok_and(|expected| actual == expected)
-}
-
-/// The number of links below a directory.
-fn count_links(dir: &Path) -> usize {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .map(|entry| match entry.file_type() {
-            Ok(kind) if kind.is_symlink() => 1,
-            Ok(kind) if kind.is_dir() => count_links(&entry.path()),
-            _ => 0,
-        })
-        .sum()
-}
-
-/// Lua code for the file `path` that fails as if its module did not exist.
-fn missing_module_stub(path: &str) -> String {
-    let module = path.trim_end_matches(".lua").replace('/', ".");
-    let module = module.strip_suffix(".init").unwrap_or(&module);
-    // Lua's own message for a missing module, without a position before it.
-    format!("error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n")
-}
 
 /// Which files the links point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkTargets {
     /// The placed files, which Kong should run.
     Placed,
-    /// The agent's own copies, if there are some. They stay unchanged while a shared tree changes.
+    /// The staged files. They stay unchanged while LuaRocks changes a shared tree.
     Staged,
-    /// Also the agent's copies, but the directory is not synced, because only a preflight uses it.
+    /// The staged files, for a test in a temporary Kong. The link directory is not synced.
     Preflight,
 }
 
@@ -127,7 +77,7 @@ impl Packages {
     }
 
     /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other
-    /// copies are on the path.
+    /// copies are on the path. Kong then behaves as if that plugin had been removed.
     ///
     /// # Errors
     /// As [`Self::create_link_dir`].
@@ -152,67 +102,6 @@ impl Packages {
                 (path, stub)
             });
         self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
-    }
-
-    /// Finds pairs of releases that bring the same extra with different content, and returns each
-    /// pair in both orders. `running` has the releases that Kong is proven to run together, so
-    /// pairs of them are not compared.
-    pub fn find_conflicts(
-        &self,
-        stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
-        running: &WantedPlugins,
-    ) -> Conflicts {
-        let releases: Vec<(&PluginName, &Placement)> = stored
-            .iter()
-            .flat_map(|(plugin, placements)| {
-                placements.iter().map(move |placement| (plugin, placement))
-            })
-            .collect();
-
-        let mut conflicts = Conflicts::new();
-        for &(plugin, placement) in &releases {
-            let is_running = running
-                .listed
-                .get(plugin)
-                .is_some_and(|release| release.placement() == *placement);
-            if is_running {
-                continue;
-            }
-            let extras = self.extras(plugin, placement);
-            if extras.is_empty() {
-                continue;
-            }
-
-            for &(other_plugin, other_placement) in &releases {
-                if other_plugin == plugin {
-                    continue;
-                }
-                let other_extras = self.extras(other_plugin, other_placement);
-                let has_conflict = other_extras.iter().any(|path| {
-                    extras.contains(path)
-                        && self.extra_digest(plugin, placement, path)
-                            != self.extra_digest(other_plugin, other_placement, path)
-                });
-                if has_conflict {
-                    let one = (plugin.clone(), placement.clone());
-                    let other = (other_plugin.clone(), other_placement.clone());
-                    conflicts.insert([one.clone(), other.clone()]);
-                    conflicts.insert([other, one]);
-                }
-            }
-        }
-        conflicts
-    }
-
-    fn extra_digest(
-        &self,
-        plugin: &PluginName,
-        placement: &Placement,
-        extra: &str,
-    ) -> Option<Digest> {
-        guarded::read(self.staged_root(plugin, placement).join(extra))
-            .ok()
-            .map(|bytes| Digest::of(&bytes))
     }
 
     /// The links of a link directory for `wanted`: relative paths with their targets.
@@ -247,50 +136,6 @@ impl Packages {
         }
         self.add_extra_links(&mut targets_by_path, wanted, target_kind)?;
         Ok(targets_by_path)
-    }
-
-    /// Adds a link for each extra of `wanted`.
-    fn add_extra_links(
-        &self,
-        targets_by_path: &mut BTreeMap<String, PathBuf>,
-        wanted: &WantedPlugins,
-        target_kind: LinkTargets,
-    ) -> Result<(), Failure> {
-        // Two plugins may contain the same module if its content is equal.
-        // This maps each extra to the first plugin that has it, and to the digest of its content.
-        let mut providers: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
-        for (plugin, release) in &wanted.listed {
-            let placement = release.placement();
-            let root = match target_kind {
-                LinkTargets::Placed => self.placed_root(plugin, &placement),
-                LinkTargets::Staged | LinkTargets::Preflight => {
-                    self.staged_root(plugin, &placement)
-                }
-            };
-            for extra in self.extras(plugin, &placement) {
-                let content = self.extra_digest(plugin, &placement, &extra);
-                // An extra must not lie inside the directory of a plugin either.
-                let enclosing_plugin = wanted
-                    .listed
-                    .keys()
-                    .find(|name| extra.starts_with(&format!("kong/plugins/{name}/")));
-                let conflicting_plugin = match providers.get(&extra) {
-                    Some((provider, digest)) if *digest != content => Some(*provider),
-                    _ => enclosing_plugin,
-                };
-                if let Some(other) = conflicting_plugin {
-                    let message = format!(
-                        "{plugin} and {other} both contain {extra}, but with different content"
-                    );
-                    return Err(Failure::new(Code::MODULE_CONFLICT, message));
-                }
-                providers.entry(extra.clone()).or_insert((plugin, content));
-                targets_by_path
-                    .entry(extra.clone())
-                    .or_insert_with(|| root.join(&extra));
-            }
-        }
-        Ok(())
     }
 
     /// Creates `gen/<number>`, and returns its path.
@@ -408,6 +253,55 @@ impl Packages {
         }
         Ok(())
     }
+}
+
+/// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
+/// Links are relative so that they still work if `lua_dir` is mounted elsewhere.
+fn path_to_lua_dir(path: &str) -> PathBuf {
+    // One level for each directory in `path`, and two for `gen/N`.
+    let depth = path.matches('/').count() + 2;
+    std::iter::repeat_n("..", depth).collect()
+}
+
+/// Checks that writing to `path` cannot leave the link directory, through `..` or through one of
+/// its `links`. The paths of extras come from a file that another user may have written.
+fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
+    let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
+    let mut parent_dirs = path.match_indices('/').map(|(slash, _)| &path[..slash]);
+    let passes_link = parent_dirs.any(|parent| links.contains_key(parent));
+    if is_plain && !passes_link {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("{path} leads out of it")))
+    }
+}
+
+/// Whether `link` leads to `target`, and that exists.
+fn resolves_to(link: &Path, target: &Path) -> bool {
+    let Ok(actual) = fs::canonicalize(link) else {
+        return false;
+    };
+    fs::canonicalize(target).is_ok_and(|expected| actual == expected)
+}
+
+/// The number of links below a directory.
+fn count_links(dir: &Path) -> usize {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .map(|entry| match entry.file_type() {
+            Ok(kind) if kind.is_symlink() => 1,
+            Ok(kind) if kind.is_dir() => count_links(&entry.path()),
+            _ => 0,
+        })
+        .sum()
+}
+
+/// Lua code for the file `path` that fails as if its module did not exist.
+fn missing_module_stub(path: &str) -> String {
+    let module = path.trim_end_matches(".lua").replace('/', ".");
+    let module = module.strip_suffix(".init").unwrap_or(&module);
+    // Lua's own message for a missing module, without a position before it.
+    format!("error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n")
 }
 
 #[cfg(test)]

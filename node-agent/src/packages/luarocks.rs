@@ -9,15 +9,16 @@
 //! LuaRocks runs as.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod process;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use kctl_host::blocking::run_blocking;
 use kctl_host::disk::{io_failure, write_all_new, write_new};
 use kctl_host::guarded;
-use kctl_host::process_group::{DEFAULT_PATH, ProcessGroup};
+use kctl_host::process_group::DEFAULT_PATH;
 use kctl_kong::installation::locate;
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
@@ -26,14 +27,7 @@ use kctl_shared::spec::Failure;
 
 use super::work_dir::WorkDir;
 use crate::config::Config;
-
-/// Time limit of one command. A rock of two thousand files takes a few seconds.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// Most characters of its output that an error quotes.
-const MAX_QUOTED_CHARS: usize = 2_000;
-const CONFIG: &str = "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
-/// Sets the umask, which LuaRocks applies to its files, so that Kong's workers can read them.
-const UMASK_WRAPPER: &str = "umask 022 && exec \"$0\" \"$@\"";
+use process::run_bin;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Luarocks {
@@ -58,8 +52,8 @@ impl Rock {
         }
     }
 
-    /// The prefix that LuaRocks adds to the first directory of the rock's modules while another
-    /// version occupies their place.
+    /// A prefix such as `foo_1_0_1-` for the rock `foo` 1.0-1. While LuaRocks installs another
+    /// version, it moves the modules of this one from `kong/…` to `foo_1_0_1-kong/…`.
     pub fn versioned_prefix(&self) -> String {
         let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         format!("{}_{}", self.name, self.version)
@@ -123,17 +117,29 @@ pub(super) fn is_cleanly_installed(tree: &Path, rock: &Rock) -> bool {
 /// happens if LuaRocks was killed halfway, and makes its next run fail.
 pub(super) fn has_stale_manifest(tree: &Path, name: &str) -> bool {
     let manifest = read_manifest(tree);
-    // The manifest names the provider of a module as "NAME/VERSION", and a rock as ["NAME"].
-    let provider = format!("\"{name}/");
-    let after_names = manifest
-        .match_indices(&provider)
-        .map(|(at, found)| &manifest[at + found.len()..]);
-    let mut versions = after_names.filter_map(|rest| rest.split('"').next());
     let rock_dir = rocks_dir(tree).join(name);
-    let names_incomplete_version =
-        versions.any(|version| !rock_dir.join(version).join("rock_manifest").exists());
+    for version in versions_in_manifest(&manifest, name) {
+        if !rock_dir.join(version).join("rock_manifest").exists() {
+            return true;
+        }
+    }
+    // The manifest also has a key for each rock: ["NAME"].
     let names_rock = manifest.contains(&format!("[\"{name}\"]"));
-    names_incomplete_version || (names_rock && !rock_dir.exists())
+    names_rock && !rock_dir.exists()
+}
+
+/// The versions of the rock `name` that provide a module, such as `1.0-1` in:
+///
+/// ```text
+/// ["kong.plugins.foo.handler"] = { "kong-plugin-foo/1.0-1" }
+/// ```
+fn versions_in_manifest<'a>(manifest: &'a str, name: &str) -> Vec<&'a str> {
+    let prefix = format!("\"{name}/");
+    manifest
+        .match_indices(&prefix)
+        .map(|(start, _)| &manifest[start + prefix.len()..])
+        .filter_map(|after_prefix| after_prefix.split('"').next())
+        .collect()
 }
 
 /// Writes the package's sources and its rockspec, for `luarocks make`.
@@ -167,9 +173,10 @@ impl Luarocks {
             return Ok(bin.clone());
         }
         let path = locate::search_path();
-        let mut places = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
+        let places = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
         places
-            .find_map(|dir| Some(dir.join("luarocks")).filter(|bin| bin.is_file()))
+            .map(|dir| dir.join("luarocks"))
+            .find(|bin| bin.is_file())
             .ok_or_else(|| missing("luarocks is not in PATH".into()))
     }
 
@@ -297,7 +304,7 @@ impl Luarocks {
     /// As [`Self::install`].
     pub async fn rebuild(&self, work_dir: &WorkDir, tree: &Path) -> Result<(), Failure> {
         let bin = self.find()?.with_file_name("luarocks-admin");
-        self.run_bin(
+        run_bin(
             &bin,
             work_dir,
             work_dir.path(),
@@ -315,99 +322,6 @@ impl Luarocks {
         tree: &Path,
         args: &[&str],
     ) -> Result<String, Failure> {
-        self.run_bin(&self.find()?, work_dir, dir, tree, args).await
+        run_bin(&self.find()?, work_dir, dir, tree, args).await
     }
-
-    /// Runs `bin` on `tree` in the working directory `dir`, and returns its standard output.
-    async fn run_bin(
-        &self,
-        bin: &Path,
-        work_dir: &WorkDir,
-        dir: &Path,
-        tree: &Path,
-        args: &[&str],
-    ) -> Result<String, Failure> {
-        let config = work_dir.path().join("config.lua");
-        if !config.exists() {
-            work_dir
-                .rights
-                .act(|| write_new(&config, CONFIG.as_bytes()))
-                .map_err(|e| io_failure("cannot write", &config, &e))?;
-        }
-
-        // LuaRocks demands write access to the top of the tree. If it runs as another user, it gets
-        // a temporary tree with links into the real one.
-        let tree = work_dir
-            .view_of(tree)
-            .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
-        let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
-        if may_load_foreign_code_as_root(bin, work_dir) {
-            command
-                .env(
-                    "LUA_PATH",
-                    "/usr/share/lua/5.1/?.lua;/usr/share/lua/5.1/?/init.lua",
-                )
-                .env("LUA_CPATH", "/usr/lib/lua/5.1/?.so");
-        }
-        command
-            .args(["-c", UMASK_WRAPPER])
-            .arg(bin)
-            .args(["--lua-version=5.1", "--tree"])
-            .arg(tree)
-            .args(args)
-            .env("PATH", locate::search_path())
-            .env("HOME", work_dir.path())
-            .env("LUAROCKS_CONFIG", &config);
-
-        let spawn_failure = |e: std::io::Error| {
-            Failure::new(
-                Code::LUAROCKS_FAILED,
-                format!("cannot run {} ({e})", bin.display()),
-            )
-        };
-        let (child, group) = ProcessGroup::spawn(&mut command).map_err(spawn_failure)?;
-        let subcommand = args.first().unwrap_or(&"");
-        let Ok(outcome) = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await
-        else {
-            let message = format!(
-                "`luarocks {subcommand}` did not finish within {COMMAND_TIMEOUT:?} and was killed"
-            );
-            return Err(Failure::new(Code::LUAROCKS_HANGS, message));
-        };
-        let output = outcome.map_err(spawn_failure)?;
-        // Dropping the group kills it, which is wanted only on the early returns above.
-        group.detach();
-
-        if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        let text = quote_error(&output);
-        Err(Failure::new(
-            Code::LUAROCKS_FAILED,
-            format!("`luarocks {subcommand}` failed: {text}"),
-        ))
-    }
-}
-
-/// Whether LuaRocks needs a restricted Lua path. A distribution's LuaRocks looks for its modules in
-/// the tree of Kong's package too. Root must not run code from there if another user owns that
-/// tree.
-fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
-    if work_dir.rights.drops_root() {
-        return false;
-    }
-    let has_other_owner = |path: &Path| guarded::find_other_owner(path).is_some();
-    let is_system_luarocks = !has_other_owner(bin);
-    is_system_luarocks && has_other_owner(Path::new("/usr/local/share/lua"))
-}
-
-/// The beginning of the command's standard error or, if that is empty, of its standard output.
-fn quote_error(output: &std::process::Output) -> String {
-    for stream in [&output.stderr, &output.stdout] {
-        let text = String::from_utf8_lossy(stream);
-        if !text.trim().is_empty() {
-            return text.trim().chars().take(MAX_QUOTED_CHARS).collect();
-        }
-    }
-    "no output".into()
 }

@@ -20,7 +20,7 @@
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::blocking::run_blocking;
@@ -42,127 +42,6 @@ use super::{Packages, path_method};
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const FILE_OVERHEAD_BYTES: u64 = 4096;
-
-/// Reads the artifact without its executables, and checks that it is the expected release.
-fn read_checked_package(
-    plugin: &PluginName,
-    release: &ReleaseRef,
-    artifact: &Blob,
-) -> Result<Package, Failure> {
-    let mut package = Package::outline(artifact.reader())?;
-    if package.digest() != release.digest
-        || package.plugin != *plugin
-        || package.runtime() != release.runtime
-    {
-        let message = format!(
-            "the control plane sent {}, not {}",
-            package.digest(),
-            release.digest
-        );
-        return Err(Failure::new(Code::DIGEST_MISMATCH, message));
-    }
-    let architecture = Architecture::native_name();
-    if let Some(module) = native::find_foreign_module(&package, architecture) {
-        return Err(module.mismatch_error("this node", architecture).into());
-    }
-    // An artifact does not carry the version under which it was released.
-    package.version.clone_from(&release.version);
-    Ok(package)
-}
-
-/// The disk space that a release needs, in bytes.
-fn required_space(package: &Package, method: &Method) -> u64 {
-    let files = package.files.iter().chain(&package.extras);
-    let size = files
-        .map(|file| file.entry.size + FILE_OVERHEAD_BYTES)
-        .sum::<u64>();
-    match method {
-        Method::Path { .. } => FILE_OVERHEAD_BYTES,
-        Method::Store => size,
-        // LuaRocks works on a copy.
-        Method::Luarocks { .. } => 2 * size,
-    }
-}
-
-/// Writes and syncs the executables of a Go plugin, which [`read_checked_package`] has skipped.
-fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
-    let mut write = |path: &str, content: &mut dyn Read| {
-        let path = dir.join(path);
-        write_executable(&path, content).map_err(|error| {
-            let failure = io_failure("cannot write", &path, &error);
-            Fault::new(failure.code, failure.message)
-        })
-    };
-    Package::outline_with(artifact.reader(), &mut write)?;
-    Ok(())
-}
-
-fn write_executable(path: &Path, content: &mut dyn Read) -> io::Result<()> {
-    if let Some(parent) = path.parent() {
-        make_dirs(parent)?;
-    }
-    let mut file = File::create_new(path)?;
-    io::copy(content, &mut file)?;
-    file.set_permissions(Permissions::from_mode(0o755))?;
-    durable::sync(&file);
-    Ok(())
-}
-
-/// Writes the remaining files of the slot in `draft`, syncs it, and renames it to `target`.
-fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> io::Result<()> {
-    // With the other methods, LuaRocks has written the files, or they stay where they were found.
-    let unpacks_files = matches!(
-        note.method,
-        Method::Store | Method::Luarocks { tree: Some(_), .. }
-    );
-    let is_in_go = package.runtime() == Runtime::Go;
-    let note_file = note.to_file();
-
-    let mut files = Vec::new();
-    if unpacks_files {
-        for (path, bytes) in package.installed_files() {
-            let path = draft.join(path);
-            let is_written_executable = is_in_go && path.exists();
-            if !is_written_executable {
-                files.push((path, bytes));
-            }
-        }
-    }
-    if let Some((name, bytes)) = &note_file {
-        files.push((draft.join(name), bytes.as_slice()));
-    }
-    write_all_new(&files)?;
-
-    // The plugin's directory may be new, so its name in the method's directory needs a sync too.
-    let plugin_dir = target.parent().unwrap_or(Path::new("/"));
-    make_dirs(plugin_dir)?;
-    let method_dir = plugin_dir.parent().unwrap_or(plugin_dir);
-    // `write_all_new` has synced its files. Those that LuaRocks wrote still need a sync.
-    if unpacks_files {
-        sync_dirs(draft, Some(method_dir))?;
-    } else {
-        sync_all(draft)?;
-        durable::sync_directory(method_dir)?;
-    }
-    durable::rename("store.release", draft, target)
-}
-
-/// The paths of the release's modules outside the plugin's own directory.
-fn extra_paths(package: &Package) -> Vec<String> {
-    package
-        .extras
-        .iter()
-        .map(|file| file.entry.path.clone())
-        .collect()
-}
-
-/// Reads files below `root`. Returns each relative path with its content.
-fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec<u8>)>> {
-    files
-        .into_iter()
-        .map(|file| Ok((file.path.clone(), guarded::read(root.join(file.path))?)))
-        .collect()
-}
 
 impl Packages {
     /// Checks an artifact and places the release by its method, ready to be enabled. Changes
@@ -200,8 +79,20 @@ impl Packages {
             self.delete_slot(&target)?;
         }
 
-        // Build the slot in a staging directory and rename it last, so that a crash leaves no
-        // partial slot.
+        self.build_slot(package, release, artifact, lua_path).await
+    }
+
+    /// Builds the slot as a *draft* in a temporary directory, and renames it last, so that a crash
+    /// leaves no partial slot.
+    async fn build_slot(
+        &self,
+        package: Package,
+        release: &ReleaseRef,
+        artifact: Blob,
+        lua_path: Option<&str>,
+    ) -> Result<(), Failure> {
+        let placement = release.placement();
+        let target = self.slot(&package.plugin, &placement);
         durable::ensure_room(&[&self.root], required_space(&package, &release.method))?;
         let staging = self.create_staging_dir()?;
         let draft = staging.path().join("slot");
@@ -215,16 +106,12 @@ impl Packages {
             let target = target.clone();
             let packages = self.clone();
             move || {
-                let plugin = &package.plugin;
                 if package.runtime() == Runtime::Go {
-                    write_executables(
-                        &artifact,
-                        &draft.join("kong/plugins").join(plugin.as_str()),
-                    )?;
+                    write_executables(&artifact, &package.plugin, &draft)?;
                 }
                 finish_slot(&package, &note, &draft, &target)
                     .map_err(|e| io_failure("cannot place", &target, &e))?;
-                Ok(packages.verify(plugin, &placement))
+                Ok(packages.verify(&package.plugin, &placement))
             }
         })
         .await?;
@@ -365,4 +252,136 @@ impl Packages {
         }
         Ok(package)
     }
+}
+
+/// Reads the artifact without its executables, and checks that it is the expected release.
+fn read_checked_package(
+    plugin: &PluginName,
+    release: &ReleaseRef,
+    artifact: &Blob,
+) -> Result<Package, Failure> {
+    let mut package = Package::outline(artifact.reader())?;
+    if package.digest() != release.digest
+        || package.plugin != *plugin
+        || package.runtime() != release.runtime
+    {
+        let message = format!(
+            "the control plane sent {}, not {}",
+            package.digest(),
+            release.digest
+        );
+        return Err(Failure::new(Code::DIGEST_MISMATCH, message));
+    }
+    let architecture = Architecture::native_name();
+    if let Some(module) = native::find_foreign_module(&package, architecture) {
+        return Err(module.mismatch_error("this node", architecture).into());
+    }
+    // An artifact does not carry the version under which it was released.
+    package.version.clone_from(&release.version);
+    Ok(package)
+}
+
+/// The disk space that a release needs, in bytes.
+fn required_space(package: &Package, method: &Method) -> u64 {
+    let files = package.files.iter().chain(&package.extras);
+    let size = files
+        .map(|file| file.entry.size + FILE_OVERHEAD_BYTES)
+        .sum::<u64>();
+    match method {
+        Method::Path { .. } => FILE_OVERHEAD_BYTES,
+        Method::Store => size,
+        // LuaRocks works on a copy.
+        Method::Luarocks { .. } => 2 * size,
+    }
+}
+
+/// Writes and syncs the executables of a Go plugin, which [`read_checked_package`] has skipped.
+fn write_executables(artifact: &Blob, plugin: &PluginName, draft: &Path) -> Result<(), Failure> {
+    let dir = draft.join("kong/plugins").join(plugin.as_str());
+    let mut write = |path: &str, content: &mut dyn Read| {
+        let path = dir.join(path);
+        write_executable(&path, content).map_err(|error| {
+            let failure = io_failure("cannot write", &path, &error);
+            Fault::new(failure.code, failure.message)
+        })
+    };
+    // This reads the artifact again, and calls `write` for each executable.
+    Package::outline_with(artifact.reader(), &mut write)?;
+    Ok(())
+}
+
+fn write_executable(path: &Path, content: &mut dyn Read) -> io::Result<()> {
+    if let Some(parent) = path.parent() {
+        make_dirs(parent)?;
+    }
+    let mut file = File::create_new(path)?;
+    io::copy(content, &mut file)?;
+    file.set_permissions(Permissions::from_mode(0o755))?;
+    durable::sync(&file);
+    Ok(())
+}
+
+/// Writes the remaining files of the slot in `draft`, syncs it, and renames it to `target`.
+fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> io::Result<()> {
+    // With the other methods, LuaRocks has written the files, or they stay where they were found.
+    let unpacks_files = matches!(
+        note.method,
+        Method::Store | Method::Luarocks { tree: Some(_), .. }
+    );
+    let note_file = note.to_file();
+
+    let mut files = if unpacks_files {
+        list_files_to_unpack(package, draft)
+    } else {
+        Vec::new()
+    };
+    if let Some((name, bytes)) = &note_file {
+        files.push((draft.join(name), bytes.as_slice()));
+    }
+    write_all_new(&files)?;
+
+    // `target` is METHOD/PLUGIN/SLOT. PLUGIN may be new, so METHOD needs a sync too.
+    let plugin_dir = target.parent().unwrap_or(Path::new("/"));
+    make_dirs(plugin_dir)?;
+    let method_dir = plugin_dir.parent().unwrap_or(plugin_dir);
+    // `write_all_new` has synced its files. Those that LuaRocks wrote still need a sync.
+    if unpacks_files {
+        sync_dirs(draft, Some(method_dir))?;
+    } else {
+        sync_all(draft)?;
+        durable::sync_directory(method_dir)?;
+    }
+    durable::rename("store.release", draft, target)
+}
+
+/// The paths in `draft` and the contents of the package's files, without those that
+/// [`write_executables`] has written.
+fn list_files_to_unpack<'a>(package: &'a Package, draft: &Path) -> Vec<(PathBuf, &'a [u8])> {
+    let is_in_go = package.runtime() == Runtime::Go;
+    let mut files = Vec::new();
+    for (path, bytes) in package.installed_files() {
+        let path = draft.join(path);
+        let is_written_executable = is_in_go && path.exists();
+        if !is_written_executable {
+            files.push((path, bytes));
+        }
+    }
+    files
+}
+
+/// The paths of the release's modules outside the plugin's own directory.
+fn extra_paths(package: &Package) -> Vec<String> {
+    package
+        .extras
+        .iter()
+        .map(|file| file.entry.path.clone())
+        .collect()
+}
+
+/// Reads files below `root`. Returns each relative path with its content.
+fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec<u8>)>> {
+    files
+        .into_iter()
+        .map(|file| Ok((file.path.clone(), guarded::read(root.join(file.path))?)))
+        .collect()
 }

@@ -11,36 +11,30 @@
 //! three lock the tree. They change files through a [`WorkDir`], which acts as the user who runs
 //! LuaRocks.
 //!
-//! A release's *extras* are its modules outside `kong/plugins/<plugin>`. The tree's *records* are
-//! LuaRocks's own bookkeeping: a directory for each installed version of a rock, and a manifest of
-//! all. A LuaRocks that is killed leaves them inconsistent, so installs and removals repair them.
+//! A release's *extras* are its modules outside `kong/plugins/<plugin>`. A LuaRocks that is killed
+//! leaves inconsistent records, backup files and displaced (renamed) directories behind. Installs
+//! and removals clean those up, with the methods in [`repair`].
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::collections::BTreeSet;
-use std::fs::{self, TryLockError};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+mod foreign;
+mod lock;
+mod repair;
 
-use kctl_host::directory_lock::LockFile;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
 use kctl_host::disk::{self, io_failure};
 use kctl_host::durable;
-use kctl_host::guarded::{self, Place};
-use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
-use kctl_package::{Package, hash_release, hash_tree};
+use kctl_kong::slot::TREE_LUA_DIR;
+use kctl_package::{Package, hash_release};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
-use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::luarocks::{Luarocks, Rock, has_stale_manifest, installed_rocks, is_cleanly_installed};
+use super::luarocks::{Luarocks, Rock, installed_rocks, is_cleanly_installed};
 use super::work_dir::WorkDir;
-
-/// How long to wait for the lock on the tree.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What kctl installed of one plugin in a tree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,13 +108,13 @@ impl RockTree<'_> {
 
     /// Whether the plugin's files in the tree have this digest.
     pub fn has_release(&self, digest: &Digest) -> bool {
-        let found = hash_release(
+        let hashes = hash_release(
             &self.dir(),
             self.plugin,
             &self.tree.join(TREE_LUA_DIR),
             &self.extras,
         );
-        found.is_ok_and(|(found, ..)| found == *digest)
+        hashes.is_ok_and(|(actual, ..)| actual == *digest)
     }
 
     /// Whether kctl installed the release in the tree for this agent.
@@ -153,10 +147,7 @@ impl RockTree<'_> {
     ) -> Result<(), Failure> {
         let digest = package.digest();
         let rock = Rock::of(self.plugin, &package.version);
-        if self.is_ours(&digest)
-            && is_cleanly_installed(self.tree, &rock)
-            && self.has_release(&digest)
-        {
+        if self.is_ours(&digest) && self.is_installed(&rock, &digest) {
             return Ok(());
         }
 
@@ -165,8 +156,7 @@ impl RockTree<'_> {
         let _lock = self.lock(work_dir).await?;
         self.ensure_no_foreign_files(work_dir, package).await?;
         let old_claim = self.read_claim();
-        let is_installed = is_cleanly_installed(self.tree, &rock) && self.has_release(&digest);
-        if !is_installed {
+        if !self.is_installed(&rock, &digest) {
             return self.install(work_dir, package, old_claim, make).await;
         }
         if old_claim.is_none() {
@@ -175,6 +165,11 @@ impl RockTree<'_> {
         }
         // kctl has installed the files already, usually for another agent. Add this one as owner.
         self.write_claim(work_dir, &self.extend_claim(old_claim, package))
+    }
+
+    /// Whether both LuaRocks's records and the files show exactly this release.
+    fn is_installed(&self, rock: &Rock, digest: &Digest) -> bool {
+        is_cleanly_installed(self.tree, rock) && self.has_release(digest)
     }
 
     /// Claims the release, lets LuaRocks install it, and verifies the files. The caller holds the
@@ -188,6 +183,7 @@ impl RockTree<'_> {
     ) -> Result<(), Failure> {
         let digest = package.digest();
         let has_earlier_install = old_claim.is_some();
+        // If the claim names this release already, an earlier attempt to install it has begun.
         let resumes_killed_install = old_claim
             .as_ref()
             .is_some_and(|claim| claim.covers(&digest, self.owner));
@@ -272,19 +268,6 @@ impl RockTree<'_> {
         Ok(())
     }
 
-    /// Deletes the `NAME~` files after a resumed install. LuaRocks has made these backups of the
-    /// files that the killed install had left.
-    fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
-        for file in &package.files {
-            let backup = self.dir().join(format!("{}~", file.entry.path));
-            let _may_be_missing = work_dir.remove_file(&backup);
-        }
-        for extra in &self.extras {
-            let backup = self.tree.join(TREE_LUA_DIR).join(format!("{extra}~"));
-            let _may_be_missing = work_dir.remove_file(&backup);
-        }
-    }
-
     /// Removes the release from the tree, if kctl installed it and no other agent needs it.
     ///
     /// `files` and `extras` list the content of the release. Returns the files of others that
@@ -360,258 +343,5 @@ impl RockTree<'_> {
             &self.tree.join("lib/luarocks"),
         );
         Ok(())
-    }
-
-    /// Deletes the unchanged files of the release that are still in the tree. A LuaRocks that was
-    /// killed may have lost its record of them. Returns the other files in the plugin's directory.
-    fn delete_leftover_files(
-        &self,
-        work_dir: &WorkDir,
-        files: &[FileEntry],
-        extras: &[FileEntry],
-    ) -> Result<Vec<String>, Failure> {
-        let dir = self.dir();
-        let on_disk = hash_tree(&dir, self.plugin)
-            .map(|(_, files)| files)
-            .unwrap_or_default();
-        let (release_files, foreign_files): (Vec<_>, Vec<_>) =
-            on_disk.into_iter().partition(|file| files.contains(file));
-
-        let release_paths = release_files.into_iter().map(|file| dir.join(file.path));
-        for path in release_paths.chain(self.find_unchanged(extras)) {
-            work_dir
-                .remove_file(&path)
-                .map_err(|e| io_failure("cannot delete", &path, &e))?;
-            work_dir.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA_DIR));
-        }
-        Ok(foreign_files.into_iter().map(|file| file.path).collect())
-    }
-
-    /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
-    async fn repair_records(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
-        self.delete_incomplete_versions(work_dir, rock);
-        if has_stale_manifest(self.tree, &rock.name) {
-            self.luarocks.rebuild(work_dir, self.tree).await?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the directories whose names begin with the rock and one of the claim's versions.
-    /// LuaRocks moves a version's modules there while it replaces that version, and leaves them
-    /// behind if it is killed.
-    fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
-        let versions = claim.former.iter().chain([&claim.version]);
-        let prefixes: Vec<String> = versions
-            .map(|version| Rock::of(self.plugin, version).versioned_prefix())
-            .collect();
-        let root = self.tree.join(TREE_LUA_DIR);
-        for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if prefixes
-                .iter()
-                .any(|prefix| name.starts_with(prefix.as_str()))
-            {
-                let path = entry.path();
-                work_dir
-                    .remove_dir_all(&path)
-                    .map_err(|e| io_failure("cannot delete", &path, &e))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock
-    /// without a manifest.
-    fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
-        let rock_dir = rock.dir(self.tree);
-        let Some(entries) = rock_dir.parent().and_then(|dir| fs::read_dir(dir).ok()) else {
-            return;
-        };
-        let incomplete_versions = entries
-            .flatten()
-            .map(|entry| entry.path())
-            .filter(|dir| dir.is_dir() && !dir.join("rock_manifest").exists());
-        for version in incomplete_versions {
-            if let Err(error) = work_dir.remove_dir_all(&version) {
-                tracing::warn!(
-                    %error, path = %version.display(),
-                    "could not delete an incomplete rock"
-                );
-            }
-        }
-    }
-
-    /// The paths of those `extras` that are unchanged.
-    fn find_unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
-        let root = self.tree.join(TREE_LUA_DIR);
-        let is_unchanged = |extra: &&FileEntry| {
-            guarded::read(root.join(&extra.path))
-                .is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
-        };
-        extras
-            .iter()
-            .filter(is_unchanged)
-            .map(|extra| root.join(&extra.path))
-            .collect()
-    }
-
-    /// Creates the tree's directories, and checks that LuaRocks's user can write to them.
-    fn create_writable_dirs(&self, work_dir: &WorkDir) -> io::Result<()> {
-        let rights = &work_dir.rights;
-        // If the agent is root but LuaRocks runs as the tree's owner, give that user the
-        // directories that root has made in the tree. A failure shows in the write test below.
-        if rights.drops_root() {
-            for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
-                let _checked_below = Place::to_change(&self.tree.join(part))
-                    .and_then(|top| guarded::tree::hand_back(&top, rights));
-            }
-        }
-        for part in [TREE_LUA_DIR, "lib/luarocks/rocks-5.1"] {
-            let dir = self.tree.join(part);
-            rights.act(|| disk::make_dirs(&dir))?;
-            // Only a real write also detects read-only mounts and quotas.
-            rights.act(|| tempfile::tempfile_in(&dir))?;
-        }
-        Ok(())
-    }
-
-    fn not_writable_failure(&self, work_dir: &WorkDir, error: &io::Error) -> Failure {
-        let mut message = format!(
-            "the agent cannot write to the tree {} ({error})",
-            self.tree.display()
-        );
-        if work_dir.rights.drops_root() {
-            message += &format!(
-                "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree \
-                 to that user",
-                work_dir.rights.user
-            );
-        }
-        Failure::new(Code::TREE_NOT_WRITABLE, message)
-    }
-
-    /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
-    async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
-        let not_writable = |error| self.not_writable_failure(work_dir, &error);
-        self.create_writable_dirs(work_dir).map_err(not_writable)?;
-
-        let poller = Poller::every(POLL_INTERVAL).for_at_most(LOCK_TIMEOUT);
-        let file = loop {
-            match LockFile::try_take(self.tree) {
-                Ok(file) => break file,
-                Err(TryLockError::Error(error)) => return Err(not_writable(error)),
-                Err(TryLockError::WouldBlock) => {}
-            }
-            if let Err(TimedOut) = poller.pause().await {
-                let message = format!(
-                    "another process is changing the tree {}",
-                    self.tree.display()
-                );
-                return Err(Failure::new(Code::TREE_BUSY, message));
-            }
-        };
-        // LuaRocks inherits the lock, so the tree stays locked if LuaRocks outlives this agent.
-        file.pass_to_children().map_err(not_writable)?;
-        Ok(file)
-    }
-
-    /// Fails if files of others are where the plugin would be installed.
-    async fn ensure_no_foreign_files(
-        &self,
-        work_dir: &WorkDir,
-        package: &Package,
-    ) -> Result<(), Failure> {
-        let claim = self.read_claim();
-        let wanted = Rock::of(self.plugin, &package.version);
-        // Others have installed exactly this release, which kctl can use as it is.
-        let can_use_foreign_rock = claim.is_none()
-            && wanted.dir(self.tree).is_dir()
-            && self.has_release(&package.digest());
-
-        for rock in installed_rocks(self.tree) {
-            if can_use_foreign_rock && rock == wanted {
-                continue;
-            }
-            // A claim covers all versions of the rock, because an interrupted upgrade leaves the
-            // former one too.
-            let is_in_the_way = if rock.name == wanted.name {
-                claim.is_none()
-            } else {
-                self.has_modules_of_plugin(work_dir, &rock).await?
-            };
-            if is_in_the_way {
-                return Err(
-                    self.ownership_failure(&format!("the rock {} {}", rock.name, rock.version))
-                );
-            }
-        }
-
-        if can_use_foreign_rock {
-            return Ok(());
-        }
-
-        self.ensure_no_unclaimed_files(claim.as_ref())
-    }
-
-    /// Fails if one of the release's paths exists already, and `claim` does not cover it.
-    fn ensure_no_unclaimed_files(&self, claim: Option<&Claim>) -> Result<(), Failure> {
-        for extra in &self.extras {
-            let is_claimed = claim.is_some_and(|claim| claim.extras.contains(extra));
-            if is_claimed || !self.tree.join(TREE_LUA_DIR).join(extra).exists() {
-                continue;
-            }
-            let message = format!(
-                "{extra} exists in {} already, but is not part of this plugin; remove it \
-                 there first, or choose another tree",
-                self.tree.display()
-            );
-            return Err(Failure::new(Code::MODULE_OWNED_BY, message));
-        }
-
-        // Files that no rock owns were copied by hand.
-        let c_modules_dir = self
-            .tree
-            .join("lib/lua/5.1/kong/plugins")
-            .join(self.plugin.as_str());
-        let copies = [self.dir(), self.dir().with_extension("lua"), c_modules_dir];
-        match copies.into_iter().find(|copy| copy.exists()) {
-            Some(copy) if claim.is_none() => Err(self.ownership_failure(&format!(
-                "no rock: its files were copied to {}",
-                copy.display()
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    fn ownership_failure(&self, owner: &str) -> Failure {
-        let message = format!(
-            "kong.plugins.{} in {} belongs to {owner}; remove it there first, or choose \
-             another tree",
-            self.plugin,
-            self.tree.display()
-        );
-        Failure::new(Code::MODULE_OWNED_BY, message)
-    }
-
-    /// Whether another rock has modules of the plugin. Runs LuaRocks only if the rock's list of
-    /// files mentions the plugin.
-    async fn has_modules_of_plugin(
-        &self,
-        work_dir: &WorkDir,
-        rock: &Rock,
-    ) -> Result<bool, Failure> {
-        let manifest =
-            guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
-        if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
-            return Ok(false);
-        }
-        let prefixes = [
-            format!("kong.plugins.{}.", self.plugin),
-            format!("kong/plugins/{}/", self.plugin),
-        ];
-        let modules = self.luarocks.modules(work_dir, self.tree, rock).await?;
-        Ok(modules
-            .iter()
-            .any(|module| prefixes.iter().any(|prefix| module.starts_with(prefix))))
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::proto::agent::control_message::Body as ControlBody;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as AgentBody};
+use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{KongLibraries, NodeSpec, NodeStatus};
 use kctl_shared::word::{Tone, mark};
 use tokio::sync::{mpsc, watch};
@@ -23,9 +24,9 @@ use crate::certificates::AfterRenewal;
 const MAX_MISSED_ACKS: u64 = 3;
 /// The agent sends heartbeats no faster than this, whatever the leader asks for.
 const MIN_HEARTBEAT_MS: u32 = 100;
-/// While work is in progress, changes of the status within this time are sent as one.
+/// The least time between two statuses while a plugin is in the middle of a step.
 const PROGRESS_DEBOUNCE: Duration = Duration::from_millis(50);
-/// The same for a status with a result. It is shorter, because a whole cluster may wait for that.
+/// The least time before a status with a step's result. It is short, because a rollout may wait.
 const RESULT_DEBOUNCE: Duration = Duration::from_millis(5);
 
 /// The state of one stream. A method that returns `Err` ends the stream.
@@ -122,12 +123,9 @@ impl<'a> OpenStream<'a> {
     async fn send_status(&mut self) -> Result<(), SessionEnd> {
         // While a step is in progress, wait for its result, but not beyond the deadline.
         let deadline = self.status_sent_at + PROGRESS_DEBOUNCE;
-        let _still_in_progress =
-            tokio::time::timeout_at(deadline, self.status.wait_for(is_at_rest))
-                .await
-                .is_err();
+        drop(tokio::time::timeout_at(deadline, self.status.wait_for(is_at_rest)).await);
 
-        // Even a result keeps a short distance from the last status.
+        // Even a result is sent no sooner than `RESULT_DEBOUNCE` after the last status.
         if self.status_sent_at.elapsed() < RESULT_DEBOUNCE {
             tokio::time::sleep_until(self.status_sent_at + RESULT_DEBOUNCE).await;
         }
@@ -151,10 +149,9 @@ impl<'a> OpenStream<'a> {
                     .map_err(|_| SessionEnd::Closed)?,
                 Err(fault) => tracing::error!(%fault, "unreadable spec"),
             },
-            ControlBody::WatchRoutes(watches) => match (&session.monitor, watches.try_into()) {
-                (Some(monitor), Ok(watches)) => monitor.watch_routes(watches),
-                (None, Ok(_)) => {}
-                (_, Err(fault)) => tracing::error!(%fault, "unreadable list of routes to watch"),
+            ControlBody::WatchRoutes(watches) => match watches.try_into() {
+                Ok(watches) => self.watch_routes(watches),
+                Err(fault) => tracing::error!(%fault, "unreadable list of routes to watch"),
             },
             ControlBody::Ack(ack) => self.renew_lease(ack.seq),
             ControlBody::NotLeader(redirect) => {
@@ -162,15 +159,7 @@ impl<'a> OpenStream<'a> {
             }
             ControlBody::Refused(refused) => return Err(refused.into()),
             ControlBody::Collect(request) => session.spawn_upload(request),
-            ControlBody::FindReferences(request) => {
-                if let Some(references) = session.references.clone() {
-                    let outgoing = self.outgoing.clone();
-                    tokio::spawn(async move {
-                        let body = Some(AgentBody::References(references.find(&request).await));
-                        let _stream_may_be_closed = outgoing.send(pb::AgentMessage { body }).await;
-                    });
-                }
-            }
+            ControlBody::FindReferences(request) => self.spawn_reference_search(request),
             ControlBody::CompareConfigs(request) => {
                 if let Some(configs) = session.configs.clone() {
                     tokio::spawn(async move { configs.answer(request.question).await });
@@ -192,6 +181,25 @@ impl<'a> OpenStream<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Tells the traffic monitor on which of Kong's routes the leader wants reports.
+    fn watch_routes(&self, watches: RouteWatches) {
+        if let Some(monitor) = &self.session.monitor {
+            monitor.watch_routes(watches);
+        }
+    }
+
+    /// Finds what in Kong still uses a plugin, and sends the answer on this stream.
+    fn spawn_reference_search(&self, request: pb::FindReferences) {
+        let Some(references) = self.session.references.clone() else {
+            return;
+        };
+        let outgoing = self.outgoing.clone();
+        tokio::spawn(async move {
+            let body = Some(AgentBody::References(references.find(&request).await));
+            let _stream_may_be_closed = outgoing.send(pb::AgentMessage { body }).await;
+        });
     }
 
     /// Renews the lease for the heartbeats up to `acked_seq`. The agent counts the lease from when

@@ -1,0 +1,120 @@
+//! Checks, before an install into a shared LuaRocks tree, that it would overwrite no *foreign*
+//! files: those that kctl did not install.
+//!
+//! A *claim* is kctl's own file in the tree, which records what kctl has installed of a plugin. A
+//! release's *extras* are its modules outside `kong/plugins/<plugin>`.
+
+use kctl_host::guarded;
+use kctl_kong::slot::TREE_LUA_DIR;
+use kctl_package::Package;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::{Claim, RockTree};
+use crate::packages::luarocks::{Rock, installed_rocks};
+use crate::packages::work_dir::WorkDir;
+
+impl RockTree<'_> {
+    /// Fails if files of others are where the plugin would be installed.
+    pub(super) async fn ensure_no_foreign_files(
+        &self,
+        work_dir: &WorkDir,
+        package: &Package,
+    ) -> Result<(), Failure> {
+        let claim = self.read_claim();
+        let wanted = Rock::of(self.plugin, &package.version);
+        // Others have installed exactly this release, which kctl can use as it is.
+        let can_use_foreign_rock = claim.is_none()
+            && wanted.dir(self.tree).is_dir()
+            && self.has_release(&package.digest());
+
+        for rock in installed_rocks(self.tree) {
+            let is_in_the_way = if rock.name != wanted.name {
+                self.has_modules_of_plugin(work_dir, &rock).await?
+            } else if rock == wanted && can_use_foreign_rock {
+                false
+            } else {
+                // With a claim, every version of the rock is kctl's: an interrupted upgrade leaves
+                // the former one too.
+                claim.is_none()
+            };
+            if is_in_the_way {
+                return Err(
+                    self.ownership_failure(&format!("the rock {} {}", rock.name, rock.version))
+                );
+            }
+        }
+
+        if can_use_foreign_rock {
+            return Ok(());
+        }
+
+        self.ensure_no_unclaimed_files(claim.as_ref())
+    }
+
+    /// Fails if one of the release's paths exists already, and `claim` does not cover it.
+    fn ensure_no_unclaimed_files(&self, claim: Option<&Claim>) -> Result<(), Failure> {
+        for extra in &self.extras {
+            let is_claimed = claim.is_some_and(|claim| claim.extras.contains(extra));
+            if is_claimed || !self.tree.join(TREE_LUA_DIR).join(extra).exists() {
+                continue;
+            }
+            let message = format!(
+                "{extra} exists in {} already, but is not part of this plugin; remove it \
+                 there first, or choose another tree",
+                self.tree.display()
+            );
+            return Err(Failure::new(Code::MODULE_OWNED_BY, message));
+        }
+
+        // Any claim covers the plugin's own directory.
+        if claim.is_some() {
+            return Ok(());
+        }
+        // No rock has modules of the plugin, so any such files were copied by hand.
+        let c_modules_dir = self
+            .tree
+            .join("lib/lua/5.1/kong/plugins")
+            .join(self.plugin.as_str());
+        let copies = [self.dir(), self.dir().with_extension("lua"), c_modules_dir];
+        match copies.into_iter().find(|copy| copy.exists()) {
+            Some(copy) => Err(self.ownership_failure(&format!(
+                "no rock: its files were copied to {}",
+                copy.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn ownership_failure(&self, owner: &str) -> Failure {
+        let message = format!(
+            "kong.plugins.{} in {} belongs to {owner}; remove it there first, or choose \
+             another tree",
+            self.plugin,
+            self.tree.display()
+        );
+        Failure::new(Code::MODULE_OWNED_BY, message)
+    }
+
+    /// Whether another rock has modules of the plugin. Runs LuaRocks only if the rock's list of
+    /// files mentions the plugin.
+    async fn has_modules_of_plugin(
+        &self,
+        work_dir: &WorkDir,
+        rock: &Rock,
+    ) -> Result<bool, Failure> {
+        let manifest =
+            guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
+        if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
+            return Ok(false);
+        }
+        let prefixes = [
+            format!("kong.plugins.{}.", self.plugin),
+            format!("kong/plugins/{}/", self.plugin),
+        ];
+        let modules = self.luarocks.modules(work_dir, self.tree, rock).await?;
+        Ok(modules
+            .iter()
+            .any(|module| prefixes.iter().any(|prefix| module.starts_with(prefix))))
+    }
+}

@@ -1,0 +1,130 @@
+//! Cleans up what a killed LuaRocks has left in a shared tree. It runs during the next install or
+//! removal of the plugin, while the tree is locked.
+//!
+//! The tree's *records* are LuaRocks's own bookkeeping: a directory with a `rock_manifest` for each
+//! installed version of a rock, and a manifest of all rocks.
+//!
+//! A *claim* is kctl's own file in the tree, which records what kctl has installed of a plugin. A
+//! release's *extras* are its modules outside `kong/plugins/<plugin>`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use kctl_host::disk::io_failure;
+use kctl_host::guarded;
+use kctl_kong::slot::TREE_LUA_DIR;
+use kctl_package::{Package, hash_tree};
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::spec::Failure;
+
+use super::{Claim, RockTree};
+use crate::packages::luarocks::{Rock, has_stale_manifest};
+use crate::packages::work_dir::WorkDir;
+
+impl RockTree<'_> {
+    /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
+    pub(super) async fn repair_records(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
+        self.delete_incomplete_versions(work_dir, rock);
+        if has_stale_manifest(self.tree, &rock.name) {
+            self.luarocks.rebuild(work_dir, self.tree).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock
+    /// without a manifest.
+    fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
+        let rock_dir = rock.dir(self.tree);
+        let Some(entries) = rock_dir.parent().and_then(|dir| fs::read_dir(dir).ok()) else {
+            return;
+        };
+        let incomplete_versions = entries
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|dir| dir.is_dir() && !dir.join("rock_manifest").exists());
+        for version in incomplete_versions {
+            if let Err(error) = work_dir.remove_dir_all(&version) {
+                tracing::warn!(
+                    %error, path = %version.display(),
+                    "could not delete an incomplete rock"
+                );
+            }
+        }
+    }
+
+    /// Deletes the `NAME~` files after a resumed install. LuaRocks has made these backups of the
+    /// files that the killed install had left.
+    pub(super) fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
+        for file in &package.files {
+            let backup = self.dir().join(format!("{}~", file.entry.path));
+            let _may_be_missing = work_dir.remove_file(&backup);
+        }
+        for extra in &self.extras {
+            let backup = self.tree.join(TREE_LUA_DIR).join(format!("{extra}~"));
+            let _may_be_missing = work_dir.remove_file(&backup);
+        }
+    }
+
+    /// Deletes the directories whose names begin with the rock and one of the claim's versions.
+    /// LuaRocks moves a version's modules there while it replaces that version, and leaves them
+    /// behind if it is killed.
+    pub(super) fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
+        let versions = claim.former.iter().chain([&claim.version]);
+        let prefixes: Vec<String> = versions
+            .map(|version| Rock::of(self.plugin, version).versioned_prefix())
+            .collect();
+        let root = self.tree.join(TREE_LUA_DIR);
+        for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if prefixes
+                .iter()
+                .any(|prefix| name.starts_with(prefix.as_str()))
+            {
+                let path = entry.path();
+                work_dir
+                    .remove_dir_all(&path)
+                    .map_err(|e| io_failure("cannot delete", &path, &e))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the unchanged files of the release that are still in the tree. A LuaRocks that was
+    /// killed may have lost its record of them. Returns the other files in the plugin's directory.
+    pub(super) fn delete_leftover_files(
+        &self,
+        work_dir: &WorkDir,
+        files: &[FileEntry],
+        extras: &[FileEntry],
+    ) -> Result<Vec<String>, Failure> {
+        let dir = self.dir();
+        let on_disk = hash_tree(&dir, self.plugin)
+            .map(|(_, files)| files)
+            .unwrap_or_default();
+        let (release_files, foreign_files): (Vec<_>, Vec<_>) =
+            on_disk.into_iter().partition(|file| files.contains(file));
+
+        let release_paths = release_files.into_iter().map(|file| dir.join(file.path));
+        for path in release_paths.chain(self.find_unchanged(extras)) {
+            work_dir
+                .remove_file(&path)
+                .map_err(|e| io_failure("cannot delete", &path, &e))?;
+            work_dir.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA_DIR));
+        }
+        Ok(foreign_files.into_iter().map(|file| file.path).collect())
+    }
+
+    /// The paths of those `extras` that are unchanged.
+    fn find_unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
+        let root = self.tree.join(TREE_LUA_DIR);
+        let is_unchanged = |extra: &&FileEntry| {
+            guarded::read(root.join(&extra.path))
+                .is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
+        };
+        extras
+            .iter()
+            .filter(is_unchanged)
+            .map(|extra| root.join(&extra.path))
+            .collect()
+    }
+}

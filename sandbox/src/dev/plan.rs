@@ -179,6 +179,35 @@ pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|e| dir_fault(path, &e))
 }
 
+/// Checks the cluster's size, and that its directory has no other cluster.
+fn check_request(request: &Request) -> Result<(), Fault> {
+    let dir = &request.dir;
+    if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
+        return Err(Fault::new(
+            Code::DEV_SIZE,
+            "a cluster has 1, 3 or 5 members and 1 to 100 nodes",
+        )
+        .hint("kctl dev --help"));
+    }
+    if dir.join("plan.json").exists() {
+        return Err(Fault::new(
+            Code::DEV_EXISTS,
+            format!("{} already contains a development cluster", dir.display()),
+        )
+        .hint(format!("kctl dev down --dir {}", dir.display())));
+    }
+    Ok(())
+}
+
+/// Creates the stand-in's executable. It is a link to `kctl`, which acts as the stand-in when it is
+/// started under Kong's name.
+fn link_stand_in(request: &Request, executable: &Path) -> Result<PathBuf, Fault> {
+    let name = stand_in_name(request.kong_version.as_deref())?;
+    let stand_in = request.dir.join("bin").join(name);
+    symlink(executable, &stand_in).map_err(|e| dir_fault(&stand_in, &e))?;
+    Ok(stand_in)
+}
+
 /// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin
 /// does not load.
 fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
@@ -205,20 +234,7 @@ impl Plan {
     /// `DEV_DIR`, `DEV_EXISTS`, `NO_PORT`, `DEV_SIZE`, `KONG_VERSION_UNKNOWN`.
     pub fn make(request: &Request, executable: &Path) -> Result<Self, Fault> {
         let dir = &request.dir;
-        if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
-            return Err(Fault::new(
-                Code::DEV_SIZE,
-                "a cluster has 1, 3 or 5 members and 1 to 100 nodes",
-            )
-            .hint("kctl dev --help"));
-        }
-        if dir.join("plan.json").exists() {
-            return Err(Fault::new(
-                Code::DEV_EXISTS,
-                format!("{} already contains a development cluster", dir.display()),
-            )
-            .hint(format!("kctl dev down --dir {}", dir.display())));
-        }
+        check_request(request)?;
 
         let kept = entry_names(dir).map_err(|e| dir_fault(dir, &e))?;
         // The empty name stands for `dir` itself, which needs the same mode.
@@ -226,11 +242,11 @@ impl Plan {
             create_dir(&dir.join(subdir))?;
         }
 
-        // `kctl` acts as the stand-in when it is started under Kong's name.
-        let name = stand_in_name(request.kong_version.as_deref())?;
-        let stand_in = dir.join("bin").join(name);
-        symlink(executable, &stand_in).map_err(|e| dir_fault(&stand_in, &e))?;
-        let kong = request.kong.as_ref().map_or(&stand_in, |(real, _)| real);
+        let stand_in = link_stand_in(request, executable)?;
+        let kong = match &request.kong {
+            Some((real_kong, _database)) => real_kong,
+            None => &stand_in,
+        };
 
         let port_count = request.members * PORTS_PER_MEMBER + request.nodes * PORTS_PER_NODE;
         let mut ports = ReservedPorts(ports::reserve(port_count)?.into_iter());

@@ -192,12 +192,7 @@ async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
         .await
         .map_err(|e| failed(&e))?;
     if output.status.success() {
-        // A copy of the pid file under this name tells the agent that the master was started
-        // without `KONG_…` variables. The copy fails after a stop, when there is no pid file.
-        let _ = std::fs::copy(
-            node.prefix.join("pids/nginx.pid"),
-            node.prefix.join("pids/plain-start.pid"),
-        );
+        record_plain_start(&node.prefix);
         return Ok(());
     }
     Err(
@@ -206,6 +201,16 @@ async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
             node.prefix.join("logs/error.log").display()
         )),
     )
+}
+
+/// Tells the agent that Kong's master was started without `KONG_…` variables, which would override
+/// kong.conf. The agent looks for a copy of the pid file under this name.
+fn record_plain_start(prefix: &Path) {
+    // After a command such as `kong stop`, there is no pid file to copy.
+    let _may_be_missing = fs::copy(
+        prefix.join("pids/nginx.pid"),
+        prefix.join("pids/plain-start.pid"),
+    );
 }
 
 fn search_path() -> String {
@@ -353,8 +358,7 @@ fn master_pid(prefix: &Path) -> Option<u32> {
 async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
     let node = board.plan.nodes[index].clone();
     let mut published_pid = NOT_RUNNING;
-    // The earliest time of the next start; `None` before the first start.
-    let mut next_start = None;
+    let mut last_start: Option<Instant> = None;
     loop {
         let pid = master_pid(&node.prefix).unwrap_or(NOT_RUNNING);
         if pid != published_pid {
@@ -362,21 +366,17 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
             published_pid = pid;
         }
 
-        let may_start = next_start.is_none() || board.plan.restart;
+        let is_first_start = last_start.is_none();
+        let may_start = is_first_start || board.plan.restart;
         if pid == NOT_RUNNING && may_start {
-            if let Some(next_start) = next_start {
+            if let Some(last_start) = last_start {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep_until(next_start) => {}
+                    () = tokio::time::sleep_until(last_start + RESTART_INTERVAL) => {}
                 }
             }
-            next_start = Some(Instant::now() + RESTART_INTERVAL);
-            // Another process may have started it in the meantime.
-            if master_pid(&node.prefix).is_none()
-                && let Err(fault) = run_kong(&node, &["start"], &board.plan.dir).await
-            {
-                tracing::warn!(%fault, "Kong does not start");
-            }
+            last_start = Some(Instant::now());
+            start_kong(&node, &board.plan.dir).await;
             continue;
         }
         tokio::select! {
@@ -385,6 +385,16 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
         }
     }
     stop_kong(&node, &board.plan.dir).await;
+}
+
+/// Runs `kong start`, unless another process has started Kong in the meantime.
+async fn start_kong(node: &Node, dir: &Path) {
+    if master_pid(&node.prefix).is_some() {
+        return;
+    }
+    if let Err(fault) = run_kong(node, &["start"], dir).await {
+        tracing::warn!(%fault, "Kong does not start");
+    }
 }
 
 /// Runs `kong stop`, and kills the master if that fails or takes too long.

@@ -129,9 +129,12 @@ impl Checker {
             return;
         }
 
-        // Lua has one type for lists and maps: Kong accepts an empty one for the other.
-        let is_empty = value.as_array().is_some_and(Vec::is_empty)
-            || value.as_object().is_some_and(Map::is_empty);
+        if !has_type(value, &field.kind) {
+            let expected = describe_kind(&field.kind);
+            let message = format!("`{path}` must be {expected}, not {}", describe_type(value));
+            return self.report(Code::CONFIG_FIELD_TYPE, path, message);
+        }
+
         match (&field.kind, value) {
             (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
                 for (index, value) in list.iter().enumerate() {
@@ -144,34 +147,38 @@ impl Checker {
                 }
             }
             (Kind::Record(record), Value::Object(map)) => self.check_record(record, map, path),
-            (Kind::Array(_) | Kind::Set(_) | Kind::Map(_) | Kind::Record(_), _) if is_empty => {}
-            (kind, value) => {
-                if let Some(expected) = find_type_mismatch(kind, value) {
-                    let message =
-                        format!("`{path}` must be {expected}, not {}", describe_type(value));
-                    self.report(Code::CONFIG_FIELD_TYPE, path, message);
-                }
-            }
+            _ => {}
         }
     }
 }
 
-/// What a field of this kind expects, if `value` is something else.
-fn find_type_mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
-    let (expected, fits) = match kind {
-        Kind::String => ("a string", value.is_string()),
-        Kind::Boolean => ("true or false", value.is_boolean()),
-        Kind::Number => ("a number", value.is_number()),
-        Kind::Integer => (
-            "an integer",
-            value.as_f64().is_some_and(|number| number.fract() == 0.0),
-        ),
-        // The caller has already accepted the collections that fit.
-        Kind::Array(_) | Kind::Set(_) => ("a list", false),
-        Kind::Map(_) | Kind::Record(_) => ("a map", false),
-        Kind::Any => ("", true),
-    };
-    (!fits).then_some(expected)
+/// Names the type that a field of this kind expects.
+fn describe_kind(kind: &Kind) -> &'static str {
+    match kind {
+        Kind::String => "a string",
+        Kind::Boolean => "true or false",
+        Kind::Number => "a number",
+        Kind::Integer => "an integer",
+        Kind::Array(_) | Kind::Set(_) => "a list",
+        Kind::Map(_) | Kind::Record(_) => "a map",
+        Kind::Any => "any value",
+    }
+}
+
+/// Whether the value itself has the type `kind`. Its elements are not checked.
+fn has_type(value: &Value, kind: &Kind) -> bool {
+    // Lua has one type for lists and maps: Kong accepts an empty one for the other.
+    let is_empty_list = value.as_array().is_some_and(Vec::is_empty);
+    let is_empty_map = value.as_object().is_some_and(Map::is_empty);
+    match kind {
+        Kind::String => value.is_string(),
+        Kind::Boolean => value.is_boolean(),
+        Kind::Number => value.is_number(),
+        Kind::Integer => value.as_f64().is_some_and(|number| number.fract() == 0.0),
+        Kind::Array(_) | Kind::Set(_) => value.is_array() || is_empty_map,
+        Kind::Map(_) | Kind::Record(_) => value.is_object() || is_empty_list,
+        Kind::Any => true,
+    }
 }
 
 /// Names the type only: the value can be a secret.

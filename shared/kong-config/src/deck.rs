@@ -62,7 +62,7 @@ pub struct DeckContents {
     /// Entities in Kong with all these tags belong to these files. A *prune*, which deletes the
     /// entities that the files lack, touches no others.
     pub select_tags: BTreeSet<String>,
-    /// The files have different `select_tags`, so a prune must not use them.
+    /// Set if the files have different `select_tags`, so a prune must not use them.
     pub prune_conflict: Option<DeckProblem>,
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
@@ -151,41 +151,12 @@ pub fn read(
         }
     }
     header.require_version(&mut problems);
-    header.selection.inherit_tags(
-        &roots,
-        entities
-            .plugins
-            .iter()
-            .map(|plugin_node| plugin_node.node.at),
-        &mut problems,
-    );
 
-    let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
-    let mut entries = Vec::new();
-    for plugin_node in &entities.plugins {
-        // A file could exhaust the memory with a long tag that thousands of plugins inherit.
-        if let Err(error) =
-            budget.charge_copies(budget::weight(inherited_bytes(plugin_node, &header)))
-        {
-            problems.add(
-                FILE_INVALID,
-                plugin_node.node.at,
-                &plugin_node.path,
-                error.message,
-                error.hint,
-            );
-            break;
-        }
-        let (entry, lines) = plugin::read(plugin_node, &header, &mut budget, &mut problems);
-        let place = problems.place(plugin_node.node.at, &plugin_node.path);
-        entries.push(LocatedEntry {
-            entry,
-            place,
-            lines,
-            files: names.clone(),
-        });
-    }
+    // A file without `select_tags` inherits those of a file that has only a header.
+    let plugin_lines = entities.plugins.iter().map(|plugin| plugin.node.at);
+    header.selection.inherit_tags(&roots, plugin_lines, &mut problems);
 
+    let entries = read_entries(files, &entities.plugins, &header, &mut budget, &mut problems);
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }
@@ -199,6 +170,41 @@ pub fn read(
         lists_plugins: header.lists_plugins,
         objects: entities.objects,
     })
+}
+
+/// Turns the plugins of all files into entries.
+fn read_entries(
+    files: &[Source<'_>],
+    plugins: &[PluginNode],
+    header: &Header,
+    budget: &mut Budget,
+    problems: &mut DeckProblems,
+) -> Vec<LocatedEntry> {
+    let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
+    let mut entries = Vec::new();
+    for plugin_node in plugins {
+        // A file could exhaust the memory with a long tag that thousands of plugins inherit.
+        let cost = budget::weight(inherited_bytes(plugin_node, header));
+        if let Err(error) = budget.charge_copies(cost) {
+            problems.add(
+                FILE_INVALID,
+                plugin_node.node.at,
+                &plugin_node.path,
+                error.message,
+                error.hint,
+            );
+            break;
+        }
+        let (entry, lines) = plugin::read(plugin_node, header, budget, problems);
+        let place = problems.place(plugin_node.node.at, &plugin_node.path);
+        entries.push(LocatedEntry {
+            entry,
+            place,
+            lines,
+            files: names.clone(),
+        });
+    }
+    entries
 }
 
 /// The size of what each entry gets a copy of: its file's tags, and the name of its parent entity.

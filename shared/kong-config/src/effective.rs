@@ -62,29 +62,42 @@ pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
     })
 }
 
-/// Ranks a scope by its place in [`PRECEDENCE`], then by the place of its consumer group among the
-/// request's. Lower wins. `None` if the scope does not match the request.
-fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
-    let matches =
-        |wanted: &Option<String>, given: &Option<String>| wanted.is_none() || wanted == given;
-    let group_position = match &scope.consumer_group {
-        Some(group) => Some(
-            request
-                .consumer_groups
-                .iter()
-                .position(|given| given == group)?,
-        ),
-        None => None,
-    };
-    let does_match = matches(&scope.service, &request.service)
-        && matches(&scope.route, &request.route)
-        && matches(&scope.consumer, &request.consumer);
+/// How specific a scope is. The lower rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The index in [`PRECEDENCE`].
+    precedence: usize,
+    /// The index of the scope's consumer group among those of the request, if the scope has one.
+    group_position: Option<usize>,
+}
 
+/// `None` if the scope does not match the request, or has a combination that Kong does not use.
+fn rank(scope: &Scope, request: &Request) -> Option<Rank> {
+    if !applies_to(scope, request) {
+        return None;
+    }
     let parts: Vec<ScopeKind> = scope.parts().map(|(part, _)| part).collect();
-    let rank = PRECEDENCE
+    let precedence = PRECEDENCE
         .iter()
         .position(|combination| *combination == parts.as_slice())?;
-    does_match.then_some((rank, group_position))
+    let group_position = request
+        .consumer_groups
+        .iter()
+        .position(|group| Some(group) == scope.consumer_group.as_ref());
+    Some(Rank {
+        precedence,
+        group_position,
+    })
+}
+
+/// Whether the request belongs to everything that the scope names.
+fn applies_to(scope: &Scope, request: &Request) -> bool {
+    scope.parts().all(|(part, id)| match part {
+        ScopeKind::Service => request.service.as_deref() == Some(id),
+        ScopeKind::Route => request.route.as_deref() == Some(id),
+        ScopeKind::Consumer => request.consumer.as_deref() == Some(id),
+        ScopeKind::ConsumerGroup => request.consumer_groups.iter().any(|group| group == id),
+    })
 }
 
 #[cfg(test)]

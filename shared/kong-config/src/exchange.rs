@@ -82,16 +82,6 @@ impl KongSnapshot {
     /// values, which are most of a row.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
-        let schema = row
-            .get("name")
-            .and_then(Value::as_str)
-            .and_then(|name| self.schemas.get(name));
-        let config = row.get("config").and_then(Value::as_object);
-        let config = match (schema, config) {
-            (Some(schema), Some(config)) => Some(Value::Object(minimize(schema, config))),
-            _ => row.get("config").cloned(),
-        };
-
         let mut fields = Map::new();
         for (name, value) in row.as_object().into_iter().flatten() {
             if !matches!(name.as_str(), "config" | "created_at" | "updated_at") && !value.is_null()
@@ -99,10 +89,20 @@ impl KongSnapshot {
                 fields.insert(name.clone(), value.clone());
             }
         }
-        if let Some(config) = config {
+        if let Some(config) = self.config_without_defaults(row) {
             fields.insert("config".to_owned(), config);
         }
         self.rows.extend(Row::new(Value::Object(fields)));
+    }
+
+    /// The row's `config`. If its plugin has no schema, the defaults are unknown, and stay in it.
+    fn config_without_defaults(&self, row: &Value) -> Option<Value> {
+        let config = row.get("config")?;
+        let schema = row["name"].as_str().and_then(|name| self.schemas.get(name));
+        Some(match (schema, config) {
+            (Some(schema), Value::Object(config)) => Value::Object(minimize(schema, config)),
+            _ => config.clone(),
+        })
     }
 
     /// Adds these paths, by plugin, to the secret fields that the schemas mark.
@@ -165,9 +165,11 @@ pub struct Question {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     pub with_secrets: bool,
-    /// Say which configurations Kong uses for a request of this scope.
+    /// Say which configurations Kong uses for a client's request with this service, route and
+    /// consumer.
     pub request: Option<Scope>,
-    /// List only the configurations that have exactly that scope. An older agent lists all.
+    /// List only the configurations that have exactly the scope in `request`. An older agent
+    /// lists all.
     #[serde(default)]
     pub exact_scope: bool,
 }
@@ -179,7 +181,7 @@ pub struct Answer {
     pub comparison: Comparison,
     /// The set as the request changes it.
     pub set: ConfigSet,
-    /// The only field that is set if the question has a [`Listing`], and empty otherwise.
+    /// The result of a [`Listing`]. Such a question compares nothing, and returns an empty `set`.
     pub listed: Vec<ListedConfig>,
     /// Secret fields of the question that their plugins do not have.
     #[serde(default)]

@@ -50,17 +50,16 @@ impl ConfigBuilder {
         let mut config = Map::new();
         for (name, value) in apply_aliases(record, wanted).iter() {
             let field = record.fields.get(name);
-            let value = match field {
-                // Leave the field out: Kong rejects null in a required field, and would store null
-                // instead of generating a value.
-                Some(field)
-                    if is_unset(field, value) && (field.required || field.is_generated()) =>
-                {
-                    continue;
+            if let Some(field) = field
+                && is_unset(field, value)
+            {
+                if accepts_null(field) {
+                    config.insert(name.clone(), Value::Null);
                 }
-                Some(field) if is_unset(field, value) => Value::Null,
-                _ => self.build_value(field, value, live_value_of(name), &format!("{path}.{name}")),
-            };
+                continue;
+            }
+            let path = format!("{path}.{name}");
+            let value = self.build_value(field, value, live_value_of(name), &path);
             config.insert(name.clone(), value);
         }
 
@@ -181,6 +180,12 @@ impl ConfigBuilder {
             })
             .collect()
     }
+}
+
+/// Whether an unset field is sent as null. Otherwise it is left out: Kong rejects null in a
+/// required field, and would store null instead of generating a value.
+fn accepts_null(field: &Field) -> bool {
+    !field.required && !field.is_generated()
 }
 
 /// Whether a part of the list comes from Kong: a masked value, or a generated one that the user

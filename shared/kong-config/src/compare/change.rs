@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use serde_json::{Map, Value};
 
 use super::diff::diff;
 use super::entity::{build_body, comparable_form, default_form, is_written_alike};
 use super::live::Row;
 use super::matching::Match;
+use super::resolve::ResolvedEntry;
 use super::{Action, Change, Input};
 use crate::canonical::build_writable;
 use crate::problem::EntryProblem;
@@ -46,39 +48,22 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let wanted = &pair.wanted;
         let entry = wanted.entry;
         let live = pair.live.map(|row| row.fields.unpack());
-        let live_config = live
-            .as_ref()
-            .and_then(|fields| fields.get("config")?.as_object());
-        let config = build_writable(wanted.schema, &entry.config.unpack(), live_config).map_err(
-            |paths| {
-                paths
-                    .iter()
-                    .map(|field| unresolved_mask(wanted.index, field))
-                    .collect::<Vec<_>>()
-            },
-        )?;
-
+        let config = build_config(wanted, live.as_ref())?;
         let body = build_body(wanted, &pair.id, config, live.as_ref());
-        // A shortcut: most unchanged entities are spelled exactly alike, and need no diff.
-        if let Some(live) = &live
-            && pair.keeps_id()
-            && is_written_alike(&body, live, wanted.schema)
-        {
-            return Ok(None);
-        }
         let schema = Some(wanted.schema);
+        let (action, old) = match &live {
+            Some(live) if pair.keeps_id() => {
+                // A shortcut: most unchanged entities are spelled exactly alike, and need no diff.
+                if is_written_alike(&body, live, wanted.schema) {
+                    return Ok(None);
+                }
+                (Action::Update, comparable_form(live, schema))
+            }
+            // An entity that changes its id is re-created, so it is shown like a new one.
+            _ => (Action::Create, default_form(schema)),
+        };
         let new = comparable_form(&body, schema);
-        // An entity that changes its id is re-created, so it is shown like a new one.
-        let old = match &live {
-            Some(live) if pair.keeps_id() => comparable_form(live, schema),
-            _ => default_form(schema),
-        };
         let fields = diff(&old, &new, self.secrets(&entry.name));
-        let action = if pair.keeps_id() {
-            Action::Update
-        } else {
-            Action::Create
-        };
         if action == Action::Update && fields.is_empty() {
             return Ok(None);
         }
@@ -125,6 +110,21 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     fn secrets(&self, plugin: &str) -> &Secrets {
         self.secrets.get(plugin).unwrap_or(&self.all_secret)
     }
+}
+
+/// The entry's `config`, with its masked and generated values taken from the live entity.
+fn build_config(
+    wanted: &ResolvedEntry,
+    live: Option<&Map<String, Value>>,
+) -> Result<Map<String, Value>, Vec<EntryProblem>> {
+    let live_config = live.and_then(|fields| fields.get("config")?.as_object());
+    let config = build_writable(wanted.schema, &wanted.entry.config.unpack(), live_config);
+    config.map_err(|masked_fields| {
+        masked_fields
+            .iter()
+            .map(|field| unresolved_mask(wanted.index, field))
+            .collect()
+    })
 }
 
 fn unresolved_mask(entry: usize, field: &str) -> EntryProblem {

@@ -85,17 +85,7 @@ pub(super) fn resolve_entries<'a>(
             .entry((&entry.name, wanted.scope.clone()))
             .or_insert(index);
         if first != index {
-            let message = format!(
-                "another entry configures `{}` for the same scope",
-                entry.name
-            );
-            problems.push(duplicate_problem(
-                Code::CONFIG_SCOPE_TWICE,
-                index,
-                first,
-                WHOLE_ENTRY,
-                message,
-            ));
+            problems.push(scope_repeated(&wanted, first));
             continue;
         }
 
@@ -103,13 +93,7 @@ pub(super) fn resolve_entries<'a>(
             let first = *first_by_id.entry(id.clone()).or_insert(index);
             if first != index {
                 entries.unresolved_plugins.insert(&entry.name);
-                problems.push(duplicate_problem(
-                    Code::CONFIG_ID_TAKEN,
-                    index,
-                    first,
-                    "id",
-                    "another entry has the same id".into(),
-                ));
+                problems.push(id_repeated(&wanted, first));
                 continue;
             }
         }
@@ -149,30 +133,16 @@ pub(super) fn match_entities<'a>(
         }
 
         let id = choose_id(&wanted, entity_in_scope, live, &requested_ids);
-
-        // An entity of another scope may have this id, and is deleted to free it. If an entry
-        // describes that entity, it is re-created with a new id.
-        if let Some(entity_with_id) = live.by_id(&id)
-            && entity_in_scope.is_none_or(|entity| entity.id != entity_with_id.id)
-        {
-            if !input.owned.contains(&entity_with_id.id) {
-                problems.push(id_not_owned(&wanted, entity_with_id));
-                continue;
-            }
-            matches.to_delete.insert(&entity_with_id.id);
-        }
-
-        // An entity changes its id by being deleted and re-created.
-        if let Some(entity) = entity_in_scope
-            && entity.id != id
-        {
-            matches.to_delete.insert(&entity.id);
-        }
-        matches.all.push(Match {
+        let pair = Match {
             wanted,
             live: entity_in_scope,
             id,
-        });
+        };
+        if pair.keeps_id() {
+            matches.all.push(pair);
+        } else {
+            add_creation(pair, input, live, &mut matches, problems);
+        }
     }
 
     // On request, also delete the owned entities that no entry describes.
@@ -187,6 +157,30 @@ pub(super) fn match_entities<'a>(
             .extend(unwanted.map(|entity| entity.id.as_str()));
     }
     matches
+}
+
+/// Adds a pair whose entity has to be created, and deletes the live entities that are in its way.
+fn add_creation<'a>(
+    pair: Match<'a>,
+    input: &Input<'a>,
+    live: &Entities<'a>,
+    matches: &mut Matches<'a>,
+    problems: &mut Vec<EntryProblem>,
+) {
+    // An entity of another scope may have the id. If an entry describes that entity, `choose_id`
+    // gives it a new id, under which it is re-created.
+    if let Some(entity_with_id) = live.by_id(&pair.id) {
+        if !input.owned.contains(&entity_with_id.id) {
+            problems.push(id_not_owned(&pair.wanted, entity_with_id));
+            return;
+        }
+        matches.to_delete.insert(&entity_with_id.id);
+    }
+    // The entity of the same scope has another id, and Kong cannot change an id.
+    if let Some(entity_in_scope) = pair.live {
+        matches.to_delete.insert(&entity_in_scope.id);
+    }
+    matches.all.push(pair);
 }
 
 /// Prefers the id that the entry requests, then that of its live entity, then a derived one. The
@@ -204,22 +198,6 @@ fn choose_id(
             live.by_id(id).is_some() || requested_ids.contains(id)
         }),
     }
-}
-
-fn scope_not_owned(wanted: &ResolvedEntry, entity: &Row) -> EntryProblem {
-    let message = format!(
-        "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
-        wanted.entry.name, entity.id
-    );
-    EntryProblem::new(Code::CONFIG_NOT_OURS, wanted.index, WHOLE_ENTRY, message)
-}
-
-fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
-    let message = format!(
-        "a configuration of `{}` that kctl does not manage has this id",
-        holder.plugin
-    );
-    EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message)
 }
 
 /// Drops and reports each entry whose instance name belongs to another entity or an earlier entry.
@@ -290,6 +268,33 @@ fn find_kept_instance_names<'a>(
         }
     }
     holder_by_name
+}
+
+fn scope_not_owned(wanted: &ResolvedEntry, entity: &Row) -> EntryProblem {
+    let message = format!(
+        "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
+        wanted.entry.name, entity.id
+    );
+    EntryProblem::new(Code::CONFIG_NOT_OURS, wanted.index, WHOLE_ENTRY, message)
+}
+
+fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
+    let message = format!(
+        "a configuration of `{}` that kctl does not manage has this id",
+        holder.plugin
+    );
+    EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message)
+}
+
+fn scope_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {
+    let plugin = &wanted.entry.name;
+    let message = format!("another entry configures `{plugin}` for the same scope");
+    duplicate_problem(Code::CONFIG_SCOPE_TWICE, wanted.index, first, WHOLE_ENTRY, message)
+}
+
+fn id_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {
+    let message = "another entry has the same id".to_owned();
+    duplicate_problem(Code::CONFIG_ID_TAKEN, wanted.index, first, "id", message)
 }
 
 fn duplicate_problem(

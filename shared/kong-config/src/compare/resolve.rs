@@ -65,18 +65,7 @@ pub(super) fn resolve<'a>(
         report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, no_field, message);
         return Err(report.problems);
     };
-    for (part, _) in entry
-        .scope
-        .parts()
-        .filter(|(part, _)| schema.forbidden_scopes.contains(part))
-    {
-        let message = format!(
-            "the plugin `{}` cannot be limited to a {}",
-            entry.name,
-            part.display_name()
-        );
-        report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
-    }
+    check_scope_is_allowed(entry, schema, &mut report);
     // This check needs a scope that was resolved completely.
     if report.problems.is_empty() {
         check_protocols(entry, &scope, objects, &mut report);
@@ -118,6 +107,21 @@ fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) 
         }
     }
     scope
+}
+
+fn check_scope_is_allowed(entry: &Entry, schema: &Schema, report: &mut ProblemCollector) {
+    for (part, _) in entry
+        .scope
+        .parts()
+        .filter(|(part, _)| schema.forbidden_scopes.contains(part))
+    {
+        let message = format!(
+            "the plugin `{}` cannot be limited to a {}",
+            entry.name,
+            part.display_name()
+        );
+        report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
+    }
 }
 
 fn parse_id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {

@@ -50,11 +50,7 @@ impl<'a> Entities<'a> {
         }
 
         let correction = known::correct_typo(kind, &PLUGIN_HOLDERS);
-        // Plugins can define new kinds of entities. So an unknown list of maps is accepted, unless
-        // its name looks like a typo or like a header field.
-        let is_entity_list =
-            (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
-        if correction.is_none() && !kind.starts_with('_') && is_entity_list {
+        if correction.is_none() && looks_like_custom_entities(kind, list) {
             return self.add_to_count(kind, list.elements().len());
         }
 
@@ -90,8 +86,9 @@ impl<'a> Entities<'a> {
                 self.plugins.push(PluginNode { node, path, parent });
             } else {
                 self.add_to_count(kind, 1);
-                self.objects
-                    .extend(Parent::new(kind, node).map(Parent::to_object));
+                if let Some(parent) = Parent::new(kind, node) {
+                    self.objects.push(parent.to_object());
+                }
                 self.read_children(kind, node, &path, problems);
             }
         }
@@ -141,7 +138,16 @@ impl<'a> Entities<'a> {
     }
 }
 
-/// A service, route, consumer or consumer group with plugins in it.
+/// Whether an unknown top-level field may hold a kind of entities that a plugin defines.
+fn looks_like_custom_entities(name: &str, value: &Node) -> bool {
+    let looks_like_header_field = name.starts_with('_');
+    if looks_like_header_field {
+        return false;
+    }
+    value.is_null() || (value.is_list() && value.elements().iter().all(Node::is_map))
+}
+
+/// A service, route, consumer or consumer group: an entity in which plugins can be nested.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parent<'a> {
     pub scope_kind: ScopeKind,

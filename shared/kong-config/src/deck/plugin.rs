@@ -27,6 +27,16 @@ struct SharedConfigRef {
     path: String,
 }
 
+impl SharedConfigRef {
+    fn read(node: &Node, path: String, problems: &mut DeckProblems) -> Option<Self> {
+        Some(Self {
+            name: field::read_text(node, &path, problems)?,
+            at: node.at,
+            path,
+        })
+    }
+}
+
 /// Reads a plugin into an entry. Also returns the line of each field, for later error messages.
 /// An invalid field is added to `problems`, and reading continues without it. `budget` limits how
 /// many values may be copied from shared configurations.
@@ -36,21 +46,56 @@ pub(super) fn read(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> (Entry, LineTree) {
-    let mut entry = default_entry();
-    let select_tags = header.selection.tags_of(plugin.node.at.file);
-    entry.tags.extend(select_tags.cloned());
-
-    let mut lines = LineTree {
-        key: None,
-        at: plugin.node.at,
-        children: Vec::new(),
-    };
-    let mut own_config = None;
-    let mut shared = None;
+    let mut reader = PluginReader::new(plugin, header);
     for (key, node) in plugin.node.entries() {
-        let name = key.text.as_str();
-        let path = format!("{}.{}", plugin.path, key.text);
-        let mut children = Vec::new();
+        reader.read_field(&key.text, node, problems);
+    }
+    require_name(plugin, problems);
+    if let Some(parent) = plugin.parent {
+        reader.entry.scope.set(parent.scope_kind, Some(parent.reference()));
+    }
+    // This comes last, because `config` and `_config` may be written in either order.
+    reader.convert_config(header, budget, problems);
+    (reader.entry, reader.lines)
+}
+
+/// What the fields of one plugin have said so far.
+struct PluginReader<'a> {
+    plugin: &'a PluginNode<'a>,
+    entry: Entry,
+    lines: LineTree,
+    /// The content of `config`.
+    own_config: &'a [(Key, Node)],
+    shared_config: Option<SharedConfigRef>,
+}
+
+impl<'a> PluginReader<'a> {
+    fn new(plugin: &'a PluginNode<'a>, header: &Header) -> Self {
+        let mut entry = default_entry();
+        let select_tags = header.selection.tags_of(plugin.node.at.file);
+        entry.tags.extend(select_tags.cloned());
+        Self {
+            plugin,
+            entry,
+            lines: LineTree {
+                key: None,
+                at: plugin.node.at,
+                children: Vec::new(),
+            },
+            own_config: &[],
+            shared_config: None,
+        }
+    }
+
+    /// Reads one field, and records its line.
+    fn read_field(&mut self, name: &str, node: &'a Node, problems: &mut DeckProblems) {
+        let entry = &mut self.entry;
+        let path = format!("{}.{name}", self.plugin.path);
+        let mut field_lines = LineTree {
+            key: Some(name.to_owned()),
+            at: node.at,
+            children: Vec::new(),
+        };
         match name {
             "name" => entry.name = field::read_text(node, &path, problems).unwrap_or_default(),
             "id" => entry.id = field::read_text(node, &path, problems),
@@ -60,57 +105,40 @@ pub(super) fn read(
             "config" | "ordering" if !node.is_map() => {
                 report_wrong_type("a map", node, &path, problems)
             }
-            "config" => own_config = Some(node.entries()),
-            "_config" => {
-                shared = field::read_text(node, &path, problems).map(|name| SharedConfigRef {
-                    name,
-                    at: node.at,
-                    path,
-                })
-            }
+            "config" => self.own_config = node.entries(),
+            "_config" => self.shared_config = SharedConfigRef::read(node, path, problems),
             "enabled" => entry.enabled = read_enabled(node, &path, problems),
             "protocols" => entry.protocols = Some(field::read_texts(node, &path, problems)),
             "tags" => entry.tags.extend(field::read_texts(node, &path, problems)),
             "ordering" => {
-                let (ordering, ordering_lines) =
-                    Converter { path, problems }.convert_map(node.entries());
+                let (ordering, lines) = Converter { path, problems }.convert_map(node.entries());
                 entry.ordering = Some(ordering.into());
-                children = ordering_lines;
+                field_lines.children = lines;
             }
             // The remaining known fields are references, such as `service`.
             _ => match scope_kind_of_field(name) {
-                Some(scope_kind) => entry.scope.set(
-                    scope_kind,
-                    read_reference(scope_kind, plugin, node, &path, problems),
-                ),
+                Some(kind) => {
+                    let reference = read_reference(kind, self.plugin, node, &path, problems);
+                    entry.scope.set(kind, reference);
+                }
                 None => report_unless_ignorable(name, node, &path, problems),
             },
         }
-        lines.children.push(LineTree {
-            key: Some(name.to_owned()),
-            at: node.at,
-            children,
-        });
+        self.lines.children.push(field_lines);
     }
 
-    require_name(plugin, problems);
-    if let Some(parent) = plugin.parent {
-        entry.scope.set(parent.scope_kind, Some(parent.reference()));
+    /// Merges the shared configuration into the plugin's own, and stores the result as JSON.
+    fn convert_config(&mut self, header: &Header, budget: &mut Budget, problems: &mut DeckProblems) {
+        let merged = match self.shared_config.take() {
+            Some(shared) => merge_shared_config(self.own_config, shared, header, budget, problems),
+            None => None,
+        };
+        let fields = merged.as_deref().unwrap_or(self.own_config);
+        let path = format!("{}.config", self.plugin.path);
+        let (config, config_lines) = Converter { path, problems }.convert_map(fields);
+        self.entry.config = config.into();
+        set_config_lines(&mut self.lines, config_lines);
     }
-
-    // Convert the configuration after the loop, because `config` and `_config` may come in either
-    // order.
-    let own_config = own_config.unwrap_or_default();
-    let merged =
-        shared.and_then(|shared| merge_shared_config(own_config, shared, header, budget, problems));
-    let mut converter = Converter {
-        path: format!("{}.config", plugin.path),
-        problems,
-    };
-    let (config, config_lines) = converter.convert_map(merged.as_deref().unwrap_or(own_config));
-    entry.config = config.into();
-    set_config_lines(&mut lines, config_lines);
-    (entry, lines)
 }
 
 fn scope_kind_of_field(name: &str) -> Option<ScopeKind> {
@@ -201,7 +229,7 @@ fn read_enabled(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
     if let Kind::Plain(text) = &node.kind {
         match interpret_scalar(text) {
             Meaning::Plain(Value::Bool(value)) => return value,
-            Meaning::Plain(Value::Null) if !node.is_missing() => return true,
+            Meaning::Plain(Value::Null) if is_explicit_null(node) => return true,
             _ => {}
         }
     }

@@ -5,6 +5,7 @@
 //! stay with their file. The exception is a *header-only* file, which has no entities: files
 //! without tags inherit its tags.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::known::HEADER_FIELDS;
@@ -36,45 +37,49 @@ impl Selection {
         plugins: impl Iterator<Item = FileLine>,
         problems: &mut DeckProblems,
     ) {
-        // Keyed by the tags, so that equal sets count once.
-        let inheritable: BTreeMap<_, _> = roots
-            .iter()
-            .filter(|root| is_header_only(root))
-            .filter_map(|root| self.tags.get(&root.at.file).cloned())
-            .collect();
-
+        let offered_tags = self.tags_of_header_only_files(roots);
         let mut files_with_plugins = BTreeSet::new();
         for at in plugins {
             files_with_plugins.insert(at.file);
-            self.tags.entry(at.file).or_insert_with(|| {
-                if inheritable.len() > 1 {
-                    let message =
-                        "this file has no select_tags, and other files offer different ones";
-                    problems.add(
-                        FILES_CONFLICT,
-                        at,
-                        NO_PATH,
-                        message,
-                        "use the files of one team at a time",
-                    );
-                }
-                (inheritable.keys().next().cloned().unwrap_or_default(), at)
-            });
+            let Entry::Vacant(file_without_tags) = self.tags.entry(at.file) else {
+                continue;
+            };
+            if offered_tags.len() > 1 {
+                let message = "this file has no select_tags, and other files offer different ones";
+                let hint = "use the files of one team at a time";
+                problems.add(FILES_CONFLICT, at, NO_PATH, message, hint);
+            }
+            let tags = offered_tags.first().cloned().unwrap_or_default();
+            file_without_tags.insert((tags, at));
         }
+        self.drop_tags_of_unrelated_files(roots, &files_with_plugins);
+    }
 
-        // A file with only routes and the like has the tags of decK's entities. They must not make
-        // a prune of the other files ambiguous.
-        let mut relevant = self.tags.clone();
+    /// The different sets of tags that the header-only files have.
+    fn tags_of_header_only_files(&self, roots: &[Node]) -> BTreeSet<BTreeSet<String>> {
+        roots
+            .iter()
+            .filter(|root| is_header_only(root))
+            .filter_map(|root| self.tags.get(&root.at.file))
+            .map(|(tags, _)| tags.clone())
+            .collect()
+    }
+
+    /// Forgets the tags of files that have only other entities, such as routes. kctl prunes only
+    /// plugins, so different tags in such a file are no conflict.
+    fn drop_tags_of_unrelated_files(&mut self, roots: &[Node], files_with_plugins: &BTreeSet<u32>) {
+        let mut remaining = self.tags.clone();
         for root in roots {
-            let is_about_plugins = files_with_plugins.contains(&root.at.file)
-                || root.entries().iter().any(|(key, _)| key.text == "plugins");
+            // A file with `plugins: []` has no plugin, but is about plugins too.
+            let is_about_plugins =
+                files_with_plugins.contains(&root.at.file) || root.get("plugins").is_some();
             if !is_about_plugins && !is_header_only(root) {
-                relevant.remove(&root.at.file);
+                remaining.remove(&root.at.file);
             }
         }
-        // If no other file has tags, keep these: without any, a prune would have no limit.
-        if !relevant.is_empty() {
-            self.tags = relevant;
+        // If all files are unrelated, keep their tags: without any, a prune would have no limit.
+        if !remaining.is_empty() {
+            self.tags = remaining;
         }
     }
 

@@ -1,4 +1,5 @@
-//! Evaluates `${{ … }}` in the text of a file, before YAML is parsed, as decK does.
+//! Evaluates `${{ … }}` in the text of a file, before YAML is parsed, as decK does. For example,
+//! `port: ${{ env "DECK_PORT" }}` becomes `port: 6379`.
 //!
 //! Expressions in comment lines stay as they are. A value may have several lines, so
 //! [`ExpandedText`] remembers which line of the file each line of the result came from.
@@ -6,6 +7,7 @@
 mod expression;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use super::problem::{DeckProblems, FileLine, TEMPLATE};
 use super::text::normalize_line_ends;
@@ -67,90 +69,135 @@ pub(super) fn render(
         };
     }
 
-    let mut out = Output {
-        text: String::with_capacity(text.len()),
-        lines: vec![1],
-        line: 1,
-        is_line_blank: true,
-    };
-    let mut rest = text.as_str();
-    let mut expression_lines = BTreeSet::new();
-    let mut bytes_left = MAX_INSERTED;
-    let mut failed_lines = Vec::new();
-
-    while let Some(start) = rest.find(OPEN) {
-        // Copy a comment unchanged, to the end of its line.
-        if out.ends_in_comment(&rest[..start]) {
-            let end = rest[start..]
-                .find('\n')
-                .map_or(rest.len(), |length| start + length);
-            out.push_file_text(&rest[..end]);
-            rest = &rest[end..];
-            continue;
+    let mut renderer = Renderer::new(file, &text);
+    while renderer.copy_until_expression() {
+        if renderer.replace_expression(env, problems).is_break() {
+            break;
         }
+    }
+    renderer.finish(problems)
+}
 
-        out.push_file_text(&rest[..start]);
-        rest = &rest[start + OPEN.len()..];
-        let at = FileLine {
+/// Walks through the text of one file, from expression to expression.
+struct Renderer<'a> {
+    file: u32,
+    /// The part of the file that has not been read.
+    rest: &'a str,
+    out: Output,
+    /// What remains of [`MAX_INSERTED`].
+    bytes_left: usize,
+    expression_lines: BTreeSet<u32>,
+    failed_lines: Vec<FileLine>,
+}
+
+impl<'a> Renderer<'a> {
+    fn new(file: u32, text: &'a str) -> Self {
+        Self {
             file,
-            line: out.line,
+            rest: text,
+            out: Output {
+                text: String::with_capacity(text.len()),
+                lines: vec![1],
+                line: 1,
+                is_line_blank: true,
+            },
+            bytes_left: MAX_INSERTED,
+            expression_lines: BTreeSet::new(),
+            failed_lines: Vec::new(),
+        }
+    }
+
+    /// Copies the text up to the next `${{` outside a comment line, and skips that `${{`. Returns
+    /// false if there is none.
+    fn copy_until_expression(&mut self) -> bool {
+        while let Some(start) = self.rest.find(OPEN) {
+            let (before, from_open) = self.rest.split_at(start);
+            if self.out.ends_in_comment(before) {
+                self.copy(before.len() + first_line(from_open).len());
+            } else {
+                self.copy(before.len());
+                self.take(OPEN.len());
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Reads one expression, and writes its value. Breaks if the values have become too large.
+    fn replace_expression(&mut self, env: &Env, problems: &mut DeckProblems) -> ControlFlow<()> {
+        let at = FileLine {
+            file: self.file,
+            line: self.out.line,
         };
-        let value = match expression::evaluate(rest, env) {
+        let value = match expression::evaluate(self.rest, env) {
             Ok((value, length)) => {
-                rest = skip_expression_and_trim(rest, length, &mut out);
-                if value.len() > bytes_left {
+                let expression = self.take(length);
+                self.trim_around(expression);
+                if value.len() > self.bytes_left {
                     let message = "the values of all expressions are larger than 16 MiB";
                     problems.add(TEMPLATE, at, NO_PATH, message, "use smaller values");
-                    break;
+                    return ControlFlow::Break(());
                 }
                 normalize_line_ends(value)
             }
             Err(error) => {
                 // Go on with a placeholder, so that all bad expressions are reported at once.
                 problems.add(TEMPLATE, at, NO_PATH, error.message, error.hint);
-                failed_lines.push(at);
-                rest = skip_invalid_expression(rest);
+                self.failed_lines.push(at);
+                self.skip_invalid_expression();
                 PLACEHOLDER.to_owned()
             }
         };
-
-        // The placeholder was not checked against the limit, so it may exceed what is left.
-        bytes_left -= value.len().min(bytes_left);
-        expression_lines.insert(at.line);
-        out.push_value(&value);
+        self.bytes_left = self.bytes_left.saturating_sub(value.len());
+        self.expression_lines.insert(at.line);
+        self.out.push_value(&value);
+        ControlFlow::Continue(())
     }
 
-    out.push_file_text(rest);
-    // A placeholder may cause further errors in its line, which would only confuse the user.
-    problems.mute(failed_lines);
-    ExpandedText {
-        text: out.text,
-        lines: out.lines,
-        expression_lines,
+    /// As in Go, `${{- ` removes the white space before an expression, and ` -}}` that after it.
+    fn trim_around(&mut self, expression: &str) {
+        if expression.starts_with("- ") {
+            self.out.trim_end();
+        }
+        if expression.ends_with(" -}}") {
+            let white_space = self.take(self.rest.len() - self.rest.trim_start().len());
+            self.out.skip_file_text(white_space);
+        }
+    }
+
+    /// Skips past the next `}}` of the line, or else to the end of the line.
+    fn skip_invalid_expression(&mut self) {
+        let line = first_line(self.rest);
+        self.take(line.find(CLOSE).map_or(line.len(), |at| at + CLOSE.len()));
+    }
+
+    fn finish(mut self, problems: &mut DeckProblems) -> ExpandedText {
+        self.out.push_file_text(self.rest);
+        // A placeholder may cause further errors in its line, which would only confuse the user.
+        problems.mute(self.failed_lines);
+        ExpandedText {
+            text: self.out.text,
+            lines: self.out.lines,
+            expression_lines: self.expression_lines,
+        }
+    }
+
+    /// Copies the next `length` bytes of the file to the output.
+    fn copy(&mut self, length: usize) {
+        let text = self.take(length);
+        self.out.push_file_text(text);
+    }
+
+    /// Consumes the next `length` bytes of the file.
+    fn take(&mut self, length: usize) -> &'a str {
+        let (text, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        text
     }
 }
 
-/// Returns what follows the expression in the first `length` bytes of `text`. As in Go, `${{- ` and
-/// ` -}}` also remove the white space before and after it.
-fn skip_expression_and_trim<'a>(text: &'a str, length: usize, out: &mut Output) -> &'a str {
-    let (expression, after) = text.split_at(length);
-    if expression.starts_with("- ") {
-        out.trim_end();
-    }
-    if !expression.ends_with(" -}}") {
-        return after;
-    }
-
-    let rest = after.trim_start();
-    out.skip_file_text(&after[..after.len() - rest.len()]);
-    rest
-}
-
-/// Returns what follows the next `}}` of the line, or else the end of the line.
-fn skip_invalid_expression(text: &str) -> &str {
-    let line = text.split('\n').next().unwrap_or_default();
-    let end = line.find(CLOSE).map_or(line.len(), |at| at + CLOSE.len());
-    &text[end..]
+fn first_line(text: &str) -> &str {
+    text.split('\n').next().unwrap_or_default()
 }
 
 /// The expanded text so far.
@@ -171,7 +218,8 @@ impl Output {
             .is_some_and(|line| line.starts_with('#'))
     }
 
-    /// The last line of `text` without its indentation; `None` if it continues earlier output.
+    /// The last line of `text` without its indentation; `None` if that line's first
+    /// visible character is in the output already.
     fn last_line<'a>(&self, text: &'a str) -> Option<&'a str> {
         match text.rsplit_once('\n') {
             Some((_, line)) => Some(line.trim_start()),

@@ -117,11 +117,13 @@ fn write_field(out: &mut String, indent: usize, key: &str, value: &Value) {
     }
     match value {
         Value::Object(map) if !map.is_empty() => {
-            let _ = write!(out, "\n{:width$}", "", width = indent + 2);
+            out.push('\n');
+            write_indent(out, indent + 2);
             write_map(out, indent + 2, map);
         }
         Value::Array(elements) if !elements.is_empty() => {
-            let _ = write!(out, "\n{:indent$}", "");
+            out.push('\n');
+            write_indent(out, indent);
             write_list(out, indent, elements);
         }
         other => {
@@ -131,19 +133,21 @@ fn write_field(out: &mut String, indent: usize, key: &str, value: &Value) {
     }
 }
 
+/// Writes a map. The caller has written the indentation of its first line.
 fn write_map(out: &mut String, indent: usize, map: &Map<String, Value>) {
     for (index, (key, value)) in map.iter().enumerate() {
         if index > 0 {
-            let _ = write!(out, "{:indent$}", "");
+            write_indent(out, indent);
         }
         write_field(out, indent, key, value);
     }
 }
 
+/// Writes a list. The caller has written the indentation of its first line.
 fn write_list(out: &mut String, indent: usize, elements: &[Value]) {
     for (index, element) in elements.iter().enumerate() {
         if index > 0 {
-            let _ = write!(out, "{:indent$}", "");
+            write_indent(out, indent);
         }
         out.push_str("- ");
         match element {
@@ -162,4 +166,8 @@ fn write_scalar(out: &mut String, indent: usize, value: &Value) {
             .unwrap_or_else(|| format!("{}\n", quote_if_needed(text))),
         other => format!("{other}\n"),
     };
+}
+
+fn write_indent(out: &mut String, indent: usize) {
+    out.extend(std::iter::repeat_n(' ', indent));
 }

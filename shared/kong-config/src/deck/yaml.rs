@@ -7,7 +7,7 @@ mod anchors;
 mod map;
 pub(crate) mod reason;
 
-use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, StrInput, Tag, options};
 
 pub(crate) use self::anchors::{Anchors, NO_ANCHOR};
 use self::map::Map;
@@ -45,45 +45,51 @@ pub(super) fn parse(
         root: None,
         budget,
     };
+    // The parser counts the lines of the text after its `${{ … }}` expressions were expanded.
+    let locate = |parser_line| FileLine {
+        file,
+        line: text.line(parser_line),
+    };
     for event in parser(&text.text) {
-        let (at, result) = match event {
-            Ok((event, span)) => {
-                let at = FileLine {
-                    file,
-                    line: text.line(span.start.line()),
-                };
-                (at, loader.handle_event(event, at, problems))
-            }
+        let (event, span) = match event {
+            Ok(event_with_span) => event_with_span,
             Err(error) => {
-                // An invisible no-break space is the likelier cause than what the parser reports.
-                let no_break_line = reason::find_no_break_space(&text.text);
-                let at = FileLine {
-                    file,
-                    line: text.line(no_break_line.unwrap_or(error.marker().line())),
-                };
-                let reason = match no_break_line {
-                    Some(_) => fail(
-                        "a no-break space is used instead of a space",
-                        "delete it and type a space",
-                    ),
-                    None => Err(reason::explain(error.kind())),
-                };
-                (at, reason)
+                let (line, error) = explain_syntax_error(text, error.marker().line(), error.kind());
+                report(error, locate(line), text, problems);
+                return None;
             }
         };
-        if let Err(FatalError { message, hint }) = result {
-            // Templates were expanded before parsing, so an inserted value may be the cause.
-            let hint = if text.has_expression(at.line) {
-                "put the expression ${{ … }} in single quotes"
-            } else {
-                hint
-            };
-            let no_field_path = "";
-            problems.add(FILE_INVALID, at, no_field_path, message, hint);
+        let at = locate(span.start.line());
+        if let Err(error) = loader.handle_event(event, at, problems) {
+            report(error, at, text, problems);
             return None;
         }
     }
     loader.root
+}
+
+/// Returns the line and the cause of a syntax error. If the text has an invisible no-break space,
+/// that is a likelier cause than what the parser reports.
+fn explain_syntax_error(text: &ExpandedText, line: usize, kind: &ErrorKind) -> (usize, FatalError) {
+    let Some(no_break_line) = reason::find_no_break_space(&text.text) else {
+        return (line, reason::explain(kind));
+    };
+    let error = FatalError {
+        message: "a no-break space is used instead of a space".to_owned(),
+        hint: "delete it and type a space",
+    };
+    (no_break_line, error)
+}
+
+fn report(error: FatalError, at: FileLine, text: &ExpandedText, problems: &mut DeckProblems) {
+    // If an expression has inserted a value into this line, that value may be the cause.
+    let hint = if text.has_expression(at.line) {
+        "put the expression ${{ … }} in single quotes"
+    } else {
+        error.hint
+    };
+    let no_field_path = "";
+    problems.add(FILE_INVALID, at, no_field_path, error.message, hint);
 }
 
 /// A list or map whose end has not been read.
@@ -139,19 +145,7 @@ impl Loader<'_> {
                 Contents::Map(Map::default()),
             ),
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some(OpenCollection {
-                    at,
-                    anchor,
-                    contents,
-                }) = self.stack.pop()
-                else {
-                    return Ok(());
-                };
-                let kind = match contents {
-                    Contents::List(elements) => Kind::List(elements),
-                    Contents::Map(map) => Kind::Map(map.close(self.budget, problems)?),
-                };
-                self.add(Node { at, kind }, anchor, problems)
+                self.close_collection(problems)
             }
             Event::Alias { anchor_id, .. } => {
                 let node = self
@@ -181,6 +175,22 @@ impl Loader<'_> {
             contents,
         });
         Ok(())
+    }
+
+    fn close_collection(&mut self, problems: &mut DeckProblems) -> Result<(), FatalError> {
+        let Some(OpenCollection {
+            at,
+            anchor,
+            contents,
+        }) = self.stack.pop()
+        else {
+            return Ok(());
+        };
+        let kind = match contents {
+            Contents::List(elements) => Kind::List(elements),
+            Contents::Map(map) => Kind::Map(map.close(self.budget, problems)?),
+        };
+        self.add(Node { at, kind }, anchor, problems)
     }
 
     /// Adds a complete value to the list or map around it.

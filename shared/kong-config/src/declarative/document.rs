@@ -60,8 +60,8 @@ impl<'a> Document<'a> {
     pub fn parse(text: &'a str) -> Result<Self, DeclarativeError> {
         // The parser gets the text without a byte order mark, but offsets refer to the whole text.
         let body = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let offset =
-            |marker: Marker| text.len() - body.len() + marker.byte_offset().unwrap_or_default();
+        let body_start = text.len() - body.len();
+        let offset = |marker: Marker| body_start + marker.byte_offset().unwrap_or_default();
         let to_error = |line, FatalError { message, hint }| DeclarativeError {
             line,
             message,
@@ -72,15 +72,16 @@ impl<'a> Document<'a> {
             stack: Vec::new(),
             anchors: Anchors::new(size),
             budget: Budget::new(),
+            root: None,
         };
 
         for event in parser(body) {
             let (event, span) = event
                 .map_err(|error| to_error(error.marker().line(), reason::explain(error.kind())))?;
-            let root = loader.handle_event(event, offset(span.start)..offset(span.end));
-            if let Some((value, layout)) =
-                root.map_err(|error| to_error(span.start.line(), error))?
-            {
+            loader
+                .handle_event(event, offset(span.start)..offset(span.end))
+                .map_err(|error| to_error(span.start.line(), error))?;
+            if let Some((value, layout)) = loader.root.take() {
                 return Ok(Self {
                     text,
                     value,
@@ -158,15 +159,17 @@ struct Loader<'a> {
     stack: Vec<OpenCollection>,
     anchors: Anchors<Value>,
     budget: Budget,
+    /// The whole document, once it is complete.
+    root: Option<(Value, Layout)>,
 }
 
 impl Loader<'_> {
-    /// Returns the document once it is complete.
+    /// `range` has the bytes of the event in the text.
     fn handle_event(
         &mut self,
         event: Event,
         range: Range<usize>,
-    ) -> Result<Option<(Value, Layout)>, FatalError> {
+    ) -> Result<(), FatalError> {
         match event {
             Event::Scalar {
                 value,
@@ -200,11 +203,11 @@ impl Loader<'_> {
                     layout: Layout::new(range, form),
                     values: Vec::new(),
                 });
-                Ok(None)
+                Ok(())
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some(mut collection) = self.stack.pop() else {
-                    return Ok(None);
+                    return Ok(());
                 };
                 collection.layout.range.end = self.find_end(&collection.layout, range.start);
                 let value = match event {
@@ -213,7 +216,7 @@ impl Loader<'_> {
                 };
                 self.add_value(value, collection.layout, collection.anchor)
             }
-            _ => Ok(None),
+            _ => Ok(()),
         }
     }
 
@@ -224,24 +227,26 @@ impl Loader<'_> {
             layout.form == Form::Flow && self.text[layout.range.start..].starts_with(['[', '{']);
         match layout.children.last() {
             Some(last) if !has_bracket => last.range.end,
+            // The end event is at the closing bracket.
             _ => end_event_offset + 1,
         }
     }
 
-    /// Adds a complete value to its parent. Returns it instead if it is the root.
+    /// Adds a complete value to its parent. A value without a parent is the root.
     fn add_value(
         &mut self,
         value: Value,
         layout: Layout,
         anchor: usize,
-    ) -> Result<Option<(Value, Layout)>, FatalError> {
+    ) -> Result<(), FatalError> {
         self.anchors.define(anchor, &value, &mut self.budget)?;
         let Some(parent) = self.stack.last_mut() else {
-            return Ok(Some((value, layout)));
+            self.root = Some((value, layout));
+            return Ok(());
         };
         parent.values.push(value);
         parent.layout.children.push(layout);
-        Ok(None)
+        Ok(())
     }
 
     /// Returns a scalar's value, and its range without trailing white space.
@@ -252,25 +257,33 @@ impl Loader<'_> {
         tag: Option<&Tag>,
         range: Range<usize>,
     ) -> (Value, Range<usize>) {
-        let previous_sibling = self
-            .stack
-            .last()
-            .and_then(|parent| parent.layout.children.last());
-        let previous_end = previous_sibling.map_or(range.start, |sibling| sibling.range.end);
+        if let ScalarStyle::Plain { implicit: true, .. } = style {
+            // A value that is left out, as in `plugins:`, gets an empty range right after its key.
+            let at = self.end_of_previous_sibling().unwrap_or(range.start);
+            return (Value::Null, at..at);
+        }
+
+        let is_unquoted = matches!(style, ScalarStyle::Plain { .. });
+        let is_tagged_as_text = tag.and_then(Tag::core_suffix) == Some("str");
+        let value = if is_unquoted && !is_tagged_as_text {
+            parse_unquoted(text)
+        } else {
+            text.into()
+        };
+        (value, self.trim_end(range))
+    }
+
+    fn end_of_previous_sibling(&self) -> Option<usize> {
+        let parent = self.stack.last()?;
+        Some(parent.layout.children.last()?.range.end)
+    }
+
+    /// Removes the white space at the end of a range. A range of only white space becomes empty.
+    fn trim_end(&self, range: Range<usize>) -> Range<usize> {
         let end = self.text[..range.end]
             .trim_end_matches([' ', '\t', '\r', '\n'])
             .len();
-        let range = range.start.min(end)..end;
-
-        match style {
-            // A value that is left out gets an empty range right after its key.
-            ScalarStyle::Plain { implicit: true, .. } => (Value::Null, previous_end..previous_end),
-            // Without quotes or the tag `!!str`, it may be a number, a boolean or null.
-            ScalarStyle::Plain { .. } if tag.and_then(Tag::core_suffix) != Some("str") => {
-                (parse_unquoted(text), range)
-            }
-            _ => (text.into(), range),
-        }
+        range.start.min(end)..end
     }
 }
 

@@ -4,27 +4,24 @@
 //! file. Their *parents* are the service, route, consumer or consumer group that they are limited
 //! to. To *fit* a row is to set aside the values that the plugin's schema has no fields for.
 //!
-//! [`Edit::apply`] has three steps:
-//!
-//! 1. Plan which rows to replace, remove and add.
-//! 2. Make each change twice: as a patch of the text, and in a copy of the parsed values.
-//! 3. Parse the patched text, and accept it only if it equals that copy. YAML anchors and text
-//!    blocks can make a local patch change other values; such an edit fails.
+//! This file decides which rows to replace, remove and add. The resulting [`Plan`] then patches the
+//! text, and verifies the result.
 //!
 //! kctl tags the rows that it writes, so `has_tag` tells them from those of the file's owner. A
 //! [`Path`] leads to an entity inside the file, as pairs of a list's name and a position in it.
 
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde::de::IgnoredAny;
-use serde_json::Map;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use self::plan::Plan;
 use super::DeclarativeError;
-use super::document::{Document, Form, Layout, Path};
+use super::document::{Document, Path};
 use super::entities::{Entities, Entity};
 use super::running::{Difference, DifferenceKind};
-use super::splice::{Patch, RowChange, Side};
+use super::splice::RowChange;
 use super::whole_config::fit_row;
 use crate::compare::{TAG, has_tag};
 use crate::deck::to_plugin_fields;
@@ -46,14 +43,6 @@ pub struct Edit {
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
-}
-
-/// The changes of each `plugins` list, by the path of the entity that has the list.
-#[derive(Default)]
-struct Plan {
-    /// The changes of existing rows, by their index in the list.
-    replaced: BTreeMap<Path, BTreeMap<usize, RowChange>>,
-    added: BTreeMap<Path, Vec<Value>>,
 }
 
 /// For a field such as `service`, the position of that parent in [`Entities::all`].
@@ -78,20 +67,7 @@ impl Edit {
             ));
         }
 
-        let Plan { replaced, added } = self.plan(&original)?;
-        let text =
-            patch_lists_or_explain(&original, &replaced, |lists| replace_rows(&original, lists))?;
-        if added.is_empty() {
-            return Ok(text);
-        }
-
-        // Replacing has moved the offsets. Errors still name the lines of the original text.
-        let after_replacing = Document::parse(&text)?;
-        patch_lists_or_explain(&original, &added, |lists| {
-            // Appending fails if the list ends in a text block, whose value would change.
-            add_rows(&after_replacing, lists, Side::Back)
-                .or_else(|| add_rows(&after_replacing, lists, Side::Front))
-        })
+        self.plan(&original)?.write_into(&original)
     }
 
     /// Takes the differences between the edited file and the running Kong, and removes those that
@@ -162,19 +138,19 @@ impl Edit {
     }
 
     /// Chooses the row that `entry` replaces, among those of its plugin and scope: preferably the
-    /// one with its id, then one that would be removed anyway.
+    /// one with its id, then one that would be removed anyway, then the first.
     fn choose_row<'a>(
         &self,
         entry: &Entry,
         rows: &[&'a Entity<'a>],
         put_ids: &BTreeSet<&String>,
     ) -> Option<&'a Entity<'a>> {
-        // `false` sorts before `true`.
-        rows.iter().copied().min_by_key(|row| {
-            let has_other_id = row.id != entry.id;
-            let would_stay = !self.is_obsolete(row, put_ids);
-            (has_other_id, would_stay)
-        })
+        let has_same_id = |row: &&Entity| row.id == entry.id;
+        let is_obsolete = |row: &&Entity| self.is_obsolete(row, put_ids);
+        let with_same_id = rows.iter().copied().find(has_same_id);
+        with_same_id
+            .or_else(|| rows.iter().copied().find(is_obsolete))
+            .or(rows.first().copied())
     }
 
     /// Whether this edit rewrites, deletes or withdraws the row.
@@ -188,13 +164,11 @@ impl Edit {
     /// Whether `entry` may overwrite a row of the same plugin and scope. A new entry must not
     /// overwrite a row that the file's owner wrote.
     fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
-        let is_new_entry = entry
-            .id
-            .as_ref()
-            .is_some_and(|id| self.created.contains(id));
+        if !contains_id(&self.created, entry.id.as_ref()) {
+            return true;
+        }
         let is_written_by_kctl = row.id == entry.id && has_tag(row.fields);
-        let is_being_deleted = row.id.as_ref().is_some_and(|id| self.delete.contains(id));
-        !is_new_entry || is_written_by_kctl || is_being_deleted
+        is_written_by_kctl || contains_id(&self.delete, row.id.as_ref())
     }
 }
 
@@ -211,42 +185,16 @@ pub fn refit(
     let document = Document::parse(text)?;
     let mut plan = Plan::default();
     for row in Entities::new(&document.value).plugins() {
-        if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
-            let schema = row.key().and_then(|plugin| schemas.get(plugin));
+        if contains_id(ids, row.id.as_ref()) && has_tag(row.fields) {
+            let schema = row.key().and_then(|plugin_name| schemas.get(plugin_name));
             plan.replace_if_changed(row, fit_and_order_row(row.fields.clone(), schema));
         }
     }
-    patch_lists_or_explain(&document, &plan.replaced, |lists| {
-        replace_rows(&document, lists)
-    })
+    plan.write_into(&document)
 }
 
-impl Plan {
-    /// Adds a row to the plugins of the entity at the position `nested_in`, or to the top level.
-    fn add(&mut self, entities: &Entities, nested_in: Option<usize>, row: Value) {
-        let path = match nested_in {
-            Some(position) => entities.all[position].path.clone(),
-            None => Path::new(),
-        };
-        self.added.entry(path).or_default().push(row);
-    }
-
-    /// An unchanged row is not rewritten, so it keeps its formatting and comments.
-    fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
-        if new_row.as_object() != Some(old_row.fields) {
-            self.change_row(&old_row.path, RowChange::Replace(new_row));
-        }
-    }
-
-    fn change_row(&mut self, path: &Path, change: RowChange) {
-        // The last step of the path is the row's position in its list.
-        if let Some(((_, position), entity_path)) = path.split_last() {
-            self.replaced
-                .entry(entity_path.to_vec())
-                .or_default()
-                .insert(*position, change);
-        }
-    }
+fn contains_id(ids: &BTreeSet<String>, id: Option<&String>) -> bool {
+    id.is_some_and(|id| ids.contains(id))
 }
 
 fn group_by_scope<'a>(entities: &'a Entities<'a>) -> RowsByScope<'a> {
@@ -356,124 +304,4 @@ fn fit_and_order_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Va
     let tags = row.shift_remove_entry("tags");
     row.extend(tags);
     row.into()
-}
-
-/// Returns the text with rows replaced or removed; `None` if that cannot be done safely.
-fn replace_rows(
-    document: &Document,
-    lists: &[(&Path, &BTreeMap<usize, RowChange>)],
-) -> Option<String> {
-    let mut expected = document.value.clone();
-    let mut patches = Vec::new();
-    for (path, rows) in lists {
-        patches.extend(document.patch_replacements(document.entity(path)?, rows)?);
-        let list = get_or_create_plugins(&mut expected, path)?;
-        for (position, old_row) in std::mem::take(list).into_iter().enumerate() {
-            match rows.get(&position) {
-                Some(RowChange::Replace(new_row)) => list.push(new_row.clone()),
-                Some(RowChange::Remove) => {}
-                None => list.push(old_row),
-            }
-        }
-    }
-    patch_and_verify(document, patches, &expected)
-}
-
-/// Returns the text with rows added; `None` if that cannot be done safely.
-fn add_rows(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> Option<String> {
-    let mut expected = document.value.clone();
-    let mut patches = Vec::new();
-    // A nested list and the top-level one can both end at the end of the file. The reverse order
-    // puts the nested list's rows first in that case.
-    for (path, rows) in lists.iter().rev() {
-        patches.extend(document.patch_additions(document.entity(path)?, rows, side)?);
-        let list = get_or_create_plugins(&mut expected, path)?;
-        let at = if side == Side::Back { list.len() } else { 0 };
-        list.splice(at..at, rows.iter().cloned());
-    }
-    patch_and_verify(document, patches, &expected)
-}
-
-/// The patched text, if Kong reads exactly `expected` from it. Every change of a file passes this
-/// check.
-fn patch_and_verify(document: &Document, patches: Vec<Patch>, expected: &Value) -> Option<String> {
-    let is_json = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
-    let text = document.apply_patches(patches)?;
-    let keeps_format = is_json(&text) || !is_json(document.text);
-    if !keeps_format {
-        return None;
-    }
-    let patched = Document::parse(&text).ok()?.value;
-    (patched == *expected).then_some(text)
-}
-
-/// The list `plugins` of the entity at `path`. Creates the list if it is missing.
-fn get_or_create_plugins<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
-    let mut entity = root;
-    for (kind, position) in path {
-        entity = entity.get_mut(kind)?.get_mut(position)?;
-    }
-    let list = entity
-        .as_object_mut()?
-        .entry("plugins")
-        .or_insert(Value::Null);
-    // Lua has one type for maps and lists, so Kong reads `{}` as an empty list.
-    if list.is_null() || list.as_object().is_some_and(Map::is_empty) {
-        *list = Value::Array(Vec::new());
-    }
-    list.as_array_mut()
-}
-
-/// Runs `change` on all lists at once, and returns the new text. If it fails, the error names the
-/// first list that cannot be changed.
-fn patch_lists_or_explain<T>(
-    document: &Document,
-    lists: &BTreeMap<Path, T>,
-    change: impl Fn(&[(&Path, &T)]) -> Option<String>,
-) -> Result<String, DeclarativeError> {
-    let lists: Vec<_> = lists.iter().collect();
-    if lists.is_empty() {
-        return Ok(document.text.to_owned());
-    }
-
-    if let Some(text) = change(&lists) {
-        return Ok(text);
-    }
-
-    // Bisect for the shortest prefix of the lists that fails. Its last list is the cause.
-    // All lists together are known to fail, so the last index needs no test.
-    let indices: Vec<usize> = (0..lists.len() - 1).collect();
-    let succeeds_up_to = |last: &usize| change(&lists[..=*last]).is_some();
-    let first_failure = indices.partition_point(succeeds_up_to);
-    let (path, _) = lists[first_failure];
-    Err(unsafe_edit_error(document, path))
-}
-
-fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
-    let entity = document.nearest_layout(path);
-    // Point at the key `plugins`, or at the YAML merge key `<<` through which the entity gets it.
-    let field = document
-        .field(entity, "plugins")
-        .or_else(|| document.field(entity, "<<"));
-    let at = field.map_or(entity, |[key, _]| key);
-    if has_alias(&document.layout) {
-        let message = "these plugins share an anchor with another place, \
-                       so an edit would change other values too";
-        document.error_at(
-            at,
-            message,
-            "write them out here, without `&`, `*` and `<<`",
-        )
-    } else {
-        let message = "an edit of these plugins would change other values too";
-        document.error_at(
-            at,
-            message,
-            "write `plugins` as a list with one entry per line: `- name: cors`",
-        )
-    }
-}
-
-fn has_alias(layout: &Layout) -> bool {
-    layout.form == Form::Alias || layout.children.iter().any(has_alias)
 }

@@ -24,6 +24,7 @@ pub struct Entity<'a> {
     /// The id in the file, or the one that Kong derives. `None` if Kong may choose another id at
     /// each load.
     pub id: Option<String>,
+    /// Where the file has it, as in `[("services", 0), ("routes", 2)]`.
     pub(super) path: Path,
     /// The position of the entity that it is nested in.
     pub(super) nested_in: Option<usize>,
@@ -197,18 +198,22 @@ impl<'a> Entities<'a> {
         if let Some(id) = entity.text("id") {
             return Some(id.to_ascii_lowercase());
         }
-        if !entity.is_plugin() {
-            return Some(named_id(entity.kind, entity.key()?));
+        if entity.is_plugin() {
+            self.predict_plugin_id(entity)
+        } else {
+            entity.key().map(|name| named_id(entity.kind, name))
         }
+    }
 
-        // Kong derives a plugin's id from its name and from its references to a service, route or
-        // consumer, exactly as the file spells them. For a nested plugin, that is the parent's id.
+    /// Kong derives a plugin's id from its name and from its references to a service, route or
+    /// consumer, exactly as the file spells them. For a nested plugin, that is the parent's id.
+    fn predict_plugin_id(&self, plugin: &Entity) -> Option<String> {
         let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
-            let text = if let Some(reference) = entity.fields.get(part.as_str()) {
+            let text = if let Some(reference) = plugin.fields.get(part.as_str()) {
                 // A reference that is no plain string, such as `{id: …}`, gives no prediction.
                 reference.as_str()?
-            } else if let Some(&nested_in) = entity.parents.get(part.as_str()) {
+            } else if let Some(&nested_in) = plugin.parents.get(part.as_str()) {
                 self.all[nested_in].id.as_deref()?
             } else {
                 continue;
@@ -217,7 +222,7 @@ impl<'a> Entities<'a> {
         }
         // `derived_id` can avoid the ids of other entities, which this prediction must not do.
         let is_id_taken = |_: &str| false;
-        Some(derived_id(entity.key()?, &written_scope, is_id_taken))
+        Some(derived_id(plugin.key()?, &written_scope, is_id_taken))
     }
 }
 

@@ -129,6 +129,7 @@ struct SubjectGroup<'a> {
 }
 
 impl SubjectGroup<'_> {
+    /// `old_format` is true for a file whose `_format_version` is below 3.0.
     fn remove_equal_pairs(&mut self, old_format: bool, schemas: &Schemas) {
         // An entity with few fields can equal several loaded ones, so it is paired last.
         self.written
@@ -156,19 +157,14 @@ impl SubjectGroup<'_> {
     ) -> Vec<Difference> {
         let mut differences = Vec::new();
         for written in self.written {
-            // Kong hides credentials that have expired, so their absence is no difference.
-            let can_expire = written.fields.get("ttl").is_some_and(Value::is_number);
-            // Equal pairs are gone, so `find_difference` finds one for any partner.
-            if let Some(loaded) = self.loaded.pop()
-                && let Some(kind) = find_difference(written, loaded, old_format, schemas)
-            {
+            let kind = match self.loaded.pop() {
+                Some(loaded) => find_difference(written, loaded, old_format, schemas),
+                // Kong hides credentials that have expired, so their absence is no difference.
+                None if can_expire(written) => None,
+                None => Some(DifferenceKind::OnlyInFile),
+            };
+            if let Some(kind) = kind {
                 differences.push(Difference::new(kind, subject, written));
-            } else if !can_expire {
-                differences.push(Difference::new(
-                    DifferenceKind::OnlyInFile,
-                    subject,
-                    written,
-                ));
             }
         }
         for loaded in self.loaded {
@@ -188,6 +184,10 @@ fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
     } else {
         None
     }
+}
+
+fn can_expire(entity: &Entity) -> bool {
+    entity.fields.get("ttl").is_some_and(Value::is_number)
 }
 
 /// Describes an entity by its kind, name and parents, without ids.
@@ -229,17 +229,15 @@ fn find_difference(
             .entry("protocols")
             .or_insert_with(|| schema.protocols.iter().cloned().collect());
     }
-    let mut fields = find_changed_fields(
+    let mut changed_fields = find_changed_fields(
         schemas.kinds.get(written.kind),
         written_fields,
         loaded_fields,
     );
 
-    // Compare the plugin's configuration. It was written for another release if it does not fit the
-    // loaded schema, or if kctl has cut it down to fit and kept the original (`whole_config`).
-    let is_for_other_release = whole_config::whole_config(written.fields).is_some()
-        || schema.is_some_and(|schema| !check(schema, &written_config).is_empty());
-    fields.extend(
+    // Compare the plugin's configuration.
+    let is_for_other_release = is_for_other_release(written, &written_config, schema);
+    changed_fields.extend(
         find_changed_fields(schema, written_config, loaded_config)
             .iter()
             .map(|field| format!("config.{field}")),
@@ -247,16 +245,35 @@ fn find_difference(
 
     // An id counts only if the file states it.
     if written.text("id").is_some() && written.id != loaded.id {
-        fields.push("id".to_owned());
+        changed_fields.push("id".to_owned());
     }
 
-    if fields.is_empty() {
+    if changed_fields.is_empty() {
         None
     } else if is_for_other_release {
         Some(DifferenceKind::ForOtherRelease)
     } else {
-        Some(DifferenceKind::Changed(fields))
+        Some(DifferenceKind::Changed(changed_fields))
     }
+}
+
+/// Whether a plugin's `config` was written for another release than the loaded one.
+fn is_for_other_release(
+    plugin: &Entity,
+    config: &Map<String, Value>,
+    loaded_schema: Option<&Schema>,
+) -> bool {
+    // When kctl removes values that a release has no fields for, it keeps the whole configuration
+    // beside `config`.
+    let has_removed_values = whole_config::whole_config(plugin.fields).is_some();
+    if has_removed_values {
+        return true;
+    }
+    let Some(schema) = loaded_schema else {
+        return false;
+    };
+    let schema_violations = check(schema, config);
+    !schema_violations.is_empty()
 }
 
 /// Removes `config` from an entity's fields, because the plugin's schema applies to it.
@@ -289,12 +306,10 @@ fn find_changed_fields(
     mut loaded: Map<String, Value>,
 ) -> Vec<String> {
     if let Some(schema) = schema {
-        // `build_writable` copies the values that Kong generated, so they are no difference. It
-        // fails only for a `****` that Kong has no value for, which is then compared as text.
-        written = canonicalize(
-            schema,
-            &build_writable(schema, &written, Some(&loaded)).unwrap_or(written),
-        );
+        // Copy the values that Kong generated, so that they are no difference. This fails only for
+        // a masked secret (`****`) that Kong has no value for, which is then compared as text.
+        let with_generated = build_writable(schema, &written, Some(&loaded)).unwrap_or(written);
+        written = canonicalize(schema, &with_generated);
         loaded = canonicalize(schema, &loaded);
     }
     written.retain(|key, value| !is_equivalent(value, loaded.get(key).unwrap_or(&Value::Null)));

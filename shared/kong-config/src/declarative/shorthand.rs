@@ -31,13 +31,15 @@ pub(super) fn expand(kind: &str, written: &mut Fields, loaded: &Fields, old_form
     let Some(Value::Object(stored)) = stored else {
         return;
     };
+    // A service's `url` always overrides its other fields.
+    if kind == "services" {
+        return written.extend(stored);
+    }
     for (key, value) in stored {
-        // Versions of Kong differ in these rewrites, so a value that Kong kept is left as it is.
-        // A service's `url` always overrides its other fields.
-        let kong_kept_it = written
-            .get(&key)
-            .is_some_and(|given| Some(given) == loaded.get(&key));
-        if kind == "services" || !kong_kept_it {
+        // Not every version of Kong makes each rewrite. If the running Kong has the value exactly
+        // as the file writes it, that Kong has made none.
+        let kong_kept_it = written.contains_key(&key) && written.get(&key) == loaded.get(&key);
+        if !kong_kept_it {
             written.insert(key, value);
         }
     }
@@ -67,10 +69,12 @@ fn split_url(url: &str) -> Option<Value> {
 }
 
 fn split_port(authority: &str) -> (&str, Option<u16>) {
-    let split = authority
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
-    split.unwrap_or((authority, None))
+    if let Some((host, port)) = authority.rsplit_once(':')
+        && let Ok(port) = port.parse()
+    {
+        return (host, Some(port));
+    }
+    (authority, None)
 }
 
 /// A gRPC route does not strip its path, and the paths of an old format are migrated.
@@ -83,8 +87,7 @@ fn rewrite_route(written: &Fields, old_format: bool) -> Value {
             .flatten()
             .filter_map(Value::as_str)
     };
-    // Assigning to a field turns this null into an object.
-    let mut stored = Value::Null;
+    let mut stored = json!({});
     if texts("protocols").any(|protocol| protocol.starts_with("grpc")) {
         stored["strip_path"] = false.into();
     }

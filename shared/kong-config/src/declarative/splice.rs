@@ -5,7 +5,14 @@
 //! change other values, so the caller, [`super::edit`], parses the result and verifies it.
 //!
 //! YAML has two styles of lists. A *block* list has a dash before each row, and is patched in whole
-//! lines. A *flow* list has brackets and commas, like JSON. All positions are byte offsets.
+//! lines. A *flow* list has brackets and commas, like JSON. All offsets count bytes.
+//!
+//! ```text
+//! plugins:                                # a block list
+//! - name: cors
+//!
+//! plugins: [{name: cors}, {name: acl}]    # a flow list
+//! ```
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,10 +57,19 @@ pub(super) enum Side {
     Front,
 }
 
+/// The offsets of one row in a flow list.
+struct FlowRow {
+    /// The `[` or `,` before the row.
+    separator: usize,
+    start: usize,
+    end: usize,
+}
+
 impl Document<'_> {
     /// Returns the patched text, with the file's own line ends. `None` if patches overlap.
     pub fn apply_patches(&self, mut patches: Vec<Patch>) -> Option<String> {
-        let newline = if self.text[..self.next_line_start(0)].ends_with("\r\n") {
+        let first_line = &self.text[..self.next_line_start(0)];
+        let newline = if first_line.ends_with("\r\n") {
             "\r\n"
         } else {
             "\n"
@@ -97,10 +113,10 @@ impl Document<'_> {
         changes: &BTreeMap<usize, RowChange>,
     ) -> Option<Vec<Patch>> {
         let mut patches = Vec::new();
-        for (&position, change) in changes {
-            let end = list.children.get(position)?.range.end;
+        for (&index, change) in changes {
+            let end = list.children.get(index)?.range.end;
             // A row's range starts after its dash, so search for that from the previous row or key.
-            let previous = list.children[..position].last().unwrap_or(key);
+            let previous = list.children[..index].last().unwrap_or(key);
             let dash = self.dash_after(previous.range.end)?;
             let lines = self.line_start(dash)..self.next_line_start(end);
             patches.push(match change {
@@ -137,35 +153,52 @@ impl Document<'_> {
     ) -> Option<Vec<Patch>> {
         let first_remaining = first_remaining_row(list, changes);
         let mut patches = Vec::new();
-        for (&position, change) in changes {
-            let end = list.children.get(position)?.range.end;
-            // The `[` or `,` before the row.
-            let separator = match list.children[..position].last() {
-                Some(previous) => self.token_after(previous.range.end),
-                None => list.range.start,
-            };
-            let start = self.token_after(separator + 1);
-            if let RowChange::Replace(row) = change {
-                patches.push(Patch::replace(start..end, format_flow(row)));
+        for (&index, change) in changes {
+            let row = self.locate_flow_row(list, index)?;
+            if let RowChange::Replace(new_row) = change {
+                patches.push(Patch::replace(row.start..row.end, format_flow(new_row)));
                 continue;
             }
+            patches.push(self.delete_flow_row(&row));
 
-            // Delete the row with the white space before it, but keep a comment there.
-            let has_comment = self.text[separator..start].contains('#');
-            let delete_from = if has_comment { start } else { separator + 1 };
-            patches.push(Patch::delete(delete_from..end));
-
-            // Delete one comma too: the one before the row, or after it if no earlier row remains.
-            let comma = if first_remaining.is_some_and(|first| first < position) {
-                separator
+            // In `[a, b]`, `b` is deleted with the comma before it, and `a` with the one after it.
+            let follows_remaining_row = first_remaining.is_some_and(|first| first < index);
+            if follows_remaining_row {
+                patches.extend(self.delete_comma_at(row.separator));
             } else {
-                self.token_after(end)
-            };
-            if self.text[comma..].starts_with(',') {
-                patches.push(Patch::delete(comma..comma + 1));
+                patches.extend(self.delete_comma_at(self.token_after(row.end)));
             }
         }
         Some(patches)
+    }
+
+    fn locate_flow_row(&self, list: &Layout, index: usize) -> Option<FlowRow> {
+        let end = list.children.get(index)?.range.end;
+        let separator = match list.children[..index].last() {
+            Some(previous) => self.token_after(previous.range.end),
+            None => list.range.start,
+        };
+        Some(FlowRow {
+            separator,
+            start: self.token_after(separator + 1),
+            end,
+        })
+    }
+
+    /// Deletes the row with the white space before it, but keeps a comment there.
+    fn delete_flow_row(&self, row: &FlowRow) -> Patch {
+        let has_comment = self.text[row.separator..row.start].contains('#');
+        if has_comment {
+            Patch::delete(row.start..row.end)
+        } else {
+            Patch::delete(row.separator + 1..row.end)
+        }
+    }
+
+    /// `None` if there is no comma at this offset, for example because the list ends there.
+    fn delete_comma_at(&self, at: usize) -> Option<Patch> {
+        let is_comma = self.text[at..].starts_with(',');
+        is_comma.then(|| Patch::delete(at..at + 1))
     }
 
     /// Adds rows to the plugins of `entity`, in the style that the file uses there.
@@ -315,10 +348,10 @@ impl Document<'_> {
     }
 }
 
-/// The position of the first row that `changes` does not remove.
+/// The index of the first row that `changes` does not remove.
 fn first_remaining_row(list: &Layout, changes: &BTreeMap<usize, RowChange>) -> Option<usize> {
     (0..list.children.len())
-        .find(|position| !matches!(changes.get(position), Some(RowChange::Remove)))
+        .find(|index| !matches!(changes.get(index), Some(RowChange::Remove)))
 }
 
 fn flow_items(rows: &[Value]) -> Vec<String> {

@@ -13,20 +13,20 @@
 //!    their fields again.
 //!
 //! kctl *owns* the entities that it may change or delete, and *adopts* an entity when it takes it
-//! over from another tool. A *mask* (`****`) in an entry stands for the secret that Kong has.
+//! over from another tool.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod new_set;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use serde_json::Value;
 
-use super::{Answer, ConfigSet, Forecast, KongSnapshot, Listing, Question, set};
+use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, set};
 use crate::PackedJson;
-use crate::compare::{Action, Change, Comparison, Input, Row, compare};
+use crate::compare::{Action, Comparison, Input, compare};
 use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
-use crate::secret::contains_mask;
 
 /// The value of [`Answer::digest`] that says nothing about Kong's state.
 const UNKNOWN_DIGEST: u64 = 0;
@@ -93,6 +93,7 @@ impl Question {
     /// That can happen because ids are derived from plugin and scope.
     fn align_with_kong(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
         let current_set = self.stored.align_with_kong(kong);
+        // The aligned set no longer owns the ids that another tool has taken.
         let taken_ids = &self.stored.owned - &current_set.owned;
         self.stored = current_set;
         self.stored
@@ -111,24 +112,11 @@ impl Question {
     /// A user's new entry stays unchanged, because an unknown field there is a mistake.
     fn fit_to_releases(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
         let mut configs_before_fit = BTreeMap::new();
-        let mut fit_entry = |entry: &mut Entry| {
-            let id = entry.id.clone().unwrap_or_default();
-            // Of two entries with the same id, the later one counts, even if it loses nothing.
-            configs_before_fit.remove(&id);
-            if let Some(original_config) = entry.fit(&kong.schemas) {
-                configs_before_fit.insert(id, original_config);
-            }
-        };
-
-        for entry in &mut self.stored.entries {
-            fit_entry(entry);
-        }
-        // Only a request that restores an earlier revision has `parents`. kctl once stored its
-        // entries too, perhaps for another release.
-        if self.request.parents.is_some() {
-            for entry in &mut self.request.entries {
-                fit_entry(entry);
-            }
+        fit_entries(&mut self.stored.entries, kong, &mut configs_before_fit);
+        // The entries of an earlier revision may have been written for another release.
+        let restores_earlier_revision = self.request.parents.is_some();
+        if restores_earlier_revision {
+            fit_entries(&mut self.request.entries, kong, &mut configs_before_fit);
         }
         configs_before_fit
     }
@@ -173,7 +161,8 @@ impl Question {
             .filter_map(|entry| entry.id.as_deref())
             .collect();
         comparison.changes.retain(|change| match change.entry {
-            // kctl owns an entity by its id, so a lost tag is no difference.
+            // decK drops kctl's tag when it rewrites an entity. kctl still knows the entity by its
+            // id, so that alone needs no change.
             Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
             Some(number) => number < requested_count,
             // A deletion has no entry. It is requested unless the set still has that id.
@@ -188,62 +177,6 @@ impl Question {
         comparison.unchanged = requested_count.saturating_sub(changed_count);
     }
 
-    /// The new set, with the ids that the comparison chose, and Kong's values in place of masks.
-    fn build_set(
-        &self,
-        entries: &[&Entry],
-        comparison: &Comparison,
-        kong: &KongSnapshot,
-        index: &Index<'_>,
-    ) -> ConfigSet {
-        let live_rows: HashMap<&str, &Row> =
-            kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
-        let new_bodies: HashMap<&str, &PackedJson> = comparison
-            .changes
-            .iter()
-            .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
-            .collect();
-
-        let mut set = ConfigSet {
-            entries: Vec::with_capacity(entries.len()),
-            ..self.stored.clone()
-        };
-        for Change { id, action, .. } in &comparison.changes {
-            set.changed.insert(id.clone());
-            if *action == Action::Delete {
-                // The set records a deletion as an id that is in `owned` but has no entry.
-                set.owned.insert(id.clone());
-            } else if !live_rows.contains_key(id.as_str()) {
-                set.created.insert(id.clone());
-            }
-        }
-
-        for (number, entry) in entries.iter().enumerate() {
-            let mut entry = Entry::clone(entry);
-            if let Some(id) = comparison.ids.get(&number) {
-                let live_row = live_rows.get(id.as_str()).copied();
-                entry.id = Some(id.clone());
-                set.record_parents(id, &entry, index);
-                set.take_ownership(id, live_row, kong, index);
-
-                // Without a database, the ids of objects can differ from node to node, so the
-                // entry must refer to them by name.
-                if kong.declarative {
-                    entry.scope = index.to_portable(&entry.scope);
-                }
-
-                // The real secrets are in the body of the change. An entry without a change takes
-                // them from Kong's entity.
-                let new_body = new_bodies.get(id.as_str()).copied();
-                if let Some(body) = new_body.or(live_row.map(|row| &row.fields)) {
-                    unmask_config(&mut entry, body);
-                }
-            }
-            set.entries.push(entry);
-        }
-        set
-    }
-
     /// One sentence for each secret path that its plugin's schema does not have.
     fn find_unknown_secrets(&self, kong: &KongSnapshot) -> Vec<String> {
         let mut messages = Vec::new();
@@ -256,34 +189,6 @@ impl Question {
             }
         }
         messages
-    }
-}
-
-impl ConfigSet {
-    /// Stores the ids of the objects that an entry refers to, to find them again after a rename.
-    fn record_parents(&mut self, id: &str, entry: &Entry, index: &Index<'_>) {
-        if !entry.scope.is_global() {
-            self.parents
-                .insert(id.to_owned(), index.resolve_ids(&entry.scope));
-        }
-    }
-
-    /// Marks an id as owned. If that adopts the existing entity `live_row`, saves a copy of the
-    /// entity, so that an undo can restore it.
-    fn take_ownership(
-        &mut self,
-        id: &str,
-        live_row: Option<&Row>,
-        kong: &KongSnapshot,
-        index: &Index<'_>,
-    ) {
-        let is_newly_owned = self.owned.insert(id.to_owned());
-        if is_newly_owned
-            && let Some(row) = live_row
-            && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
-        {
-            self.adopted.insert(id.to_owned(), original);
-        }
     }
 }
 
@@ -333,6 +238,22 @@ pub fn compare_usable(
     }
 }
 
+/// Removes the values that the running releases have no fields for. Records the original
+/// configuration of each entry that loses values. Of two entries with one id, the later one counts.
+fn fit_entries(
+    entries: &mut [Entry],
+    kong: &KongSnapshot,
+    configs_before_fit: &mut BTreeMap<String, PackedJson>,
+) {
+    for entry in entries {
+        let id = entry.id.clone().unwrap_or_default();
+        match entry.fit(&kong.schemas) {
+            Some(original_config) => configs_before_fit.insert(id, original_config),
+            None => configs_before_fit.remove(&id),
+        };
+    }
+}
+
 /// Removes differences in tags from the comparison. Entities that kctl does not manage lack its
 /// tag, so each of them would otherwise appear as changed.
 fn ignore_tag_changes(comparison: &mut Comparison) {
@@ -342,15 +263,6 @@ fn ignore_tag_changes(comparison: &mut Comparison) {
     comparison
         .changes
         .retain(|change| change.action != Action::Update || !change.fields.is_empty());
-}
-
-/// Replaces a configuration that contains masks by the one in `body`.
-fn unmask_config(entry: &mut Entry, body: &PackedJson) {
-    if contains_mask(&entry.config.to_value())
-        && let Some(Value::Object(config)) = body.unpack().remove("config")
-    {
-        entry.config = config.into();
-    }
 }
 
 /// Forgets entries whose service, route or consumer is gone. Kong deleted their entities with it.

@@ -1,5 +1,8 @@
-//! Turns a snapshot of Kong into the Kong that a plan will meet: with the schemas of releases that
-//! are yet to be installed, and with the routes, services and consumers that decK is yet to create.
+//! Changes an agent's snapshot of Kong to look as Kong will after a planned change, so that plugin
+//! configurations can be checked in advance.
+//!
+//! The snapshot gets the schemas of the *coming* releases, which are yet to be installed, and the
+//! *objects* (services, routes and consumers) that decK is yet to create.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,12 +34,13 @@ pub struct Forecast {
     pub inherited: Vec<InheritedConfig>,
 }
 
-/// A configuration in Kong as a coming release finds it. Secrets are masked.
+/// A configuration that is in Kong now, cut down to the schema of a coming release.
+/// Secrets are masked.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedConfig {
     pub id: String,
     pub plugin: String,
-    /// For people.
+    /// A description of its service, route and consumer, for display.
     pub scope: String,
     pub config: PackedJson,
     /// By path: the values that the release has no fields for, except defaults.
@@ -44,8 +48,10 @@ pub struct InheritedConfig {
 }
 
 impl DeclaredObject {
-    /// Appends the object to the snapshot. If decK renames an object, both names then lead to its
-    /// id. An object without an id gets a placeholder, derived from `reference`.
+    /// Appends the object, which a decK file declares, to the snapshot. If the file gives no id,
+    /// the object gets a placeholder that is derived from `reference`, such as its name.
+    ///
+    /// An object that decK will rename is then listed twice, so both names lead to its id.
     fn add_to(&self, objects: &mut Objects, reference: &str) {
         let id = match &self.id {
             Some(id) => id.to_ascii_lowercase(),
@@ -80,8 +86,9 @@ impl Assumptions {
 
     /// Changes the snapshot. `secret_fields` has, by plugin, the paths that users have made secret.
     ///
-    /// With `hides_secrets`, the snapshot loses the secrets of the changed plugins. The user supplies
-    /// the schemas, and could otherwise read or guess a secret through an alias or a default.
+    /// `hides_secrets` is for a user who may not read secrets, and masks them in the snapshot. That
+    /// user supplies the coming schemas, and could otherwise write one that renames a secret field
+    /// to a plain one, or that tests a guess as the field's default.
     pub fn apply_to(
         &self,
         kong: &mut KongSnapshot,
@@ -99,6 +106,7 @@ impl Assumptions {
         Forecast { awaited, inherited }
     }
 
+    /// Adds the declared objects that Kong lacks, and returns their descriptions.
     fn add_missing_objects(&self, objects: &mut Objects) -> Vec<String> {
         if self.objects.is_empty() {
             return Vec::new();
@@ -131,14 +139,11 @@ fn replace_schema(
     hides_secrets: bool,
 ) -> Vec<InheritedConfig> {
     let Some(running) = kong.schemas.remove(plugin) else {
-        // Kong does not run the plugin, but may have leftover configurations of it. No schema tells
-        // which of their values are secret, so mask all.
-        for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
-            write_config(row, Secrets::all().masked_config(read_config(row)).unpack());
-        }
+        mask_leftover_configs(&mut kong.rows, plugin);
         kong.schemas.insert(plugin.to_owned(), coming);
         return Vec::new();
     };
+    // A field that is secret now stays secret, whatever the coming schema says.
     let running_secrets = Secrets::new(Some(&running));
     coming.secrets.extend(running_secrets.paths());
     fill_in_unknown_types(&mut coming.config, &running.config);
@@ -147,13 +152,14 @@ fn replace_schema(
     let index = Index::new(&kong.objects);
     let mut inherited = Vec::new();
     for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
-        let mut without_defaults = minimize(&running, &read_config(row));
+        let mut user_values = minimize(&running, &read_config(row));
         if hides_secrets {
-            without_defaults = running_secrets.masked_config(without_defaults).unpack();
+            user_values = running_secrets.masked_config(user_values).unpack();
         }
-        let losses = find_losses(&running, &coming, &without_defaults);
-        // Kong has stored the defaults of the running release, and keeps them.
-        let mut config = canonicalize(&running, &without_defaults);
+        let dropped = find_dropped_values(&running, &coming, &user_values);
+
+        // Fill in the defaults of the running release, not of the coming one: Kong has stored them.
+        let mut config = canonicalize(&running, &user_values);
         fit(&coming, &mut config);
         write_config(row, config.clone());
 
@@ -162,15 +168,32 @@ fn replace_schema(
             plugin: plugin.to_owned(),
             scope: index.to_portable(&row.scope).describe(),
             config: all_secrets.masked_config(config),
-            dropped: losses
-                .into_iter()
-                .filter(|loss| !loss.is_default)
-                .map(|loss| (loss.path, loss.value))
-                .collect(),
+            dropped,
         });
     }
     kong.schemas.insert(plugin.to_owned(), coming);
     inherited
+}
+
+/// Masks all values of a plugin that Kong does not run, because no schema tells which are secret.
+fn mask_leftover_configs(rows: &mut [Row], plugin: &str) {
+    for row in rows.iter_mut().filter(|row| row.plugin == plugin) {
+        let config = Secrets::all().masked_config(read_config(row));
+        write_config(row, config.unpack());
+    }
+}
+
+/// By path: the values of `config` that the coming schema has no fields for, except defaults.
+fn find_dropped_values(
+    running: &Schema,
+    coming: &Schema,
+    config: &Map<String, Value>,
+) -> BTreeMap<String, Value> {
+    find_losses(running, coming, config)
+        .into_iter()
+        .filter(|loss| !loss.is_default)
+        .map(|loss| (loss.path, loss.value))
+        .collect()
 }
 
 /// A schema that was read without Kong has no types for the fields that it takes from Kong's

@@ -58,6 +58,54 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// Decides the [`State`] of each entity in Kong.
+struct States<'a> {
+    managed_ids: BTreeSet<&'a str>,
+    invalid_ids: BTreeSet<&'a str>,
+    drifted_ids: BTreeSet<&'a str>,
+}
+
+impl<'a> States<'a> {
+    /// `comparison` compares the `stored` entries with Kong.
+    fn new(stored: &'a ConfigSet, comparison: &'a Comparison) -> Self {
+        let managed_ids: BTreeSet<&str> = stored
+            .entries
+            .iter()
+            .filter_map(|entry| entry.id.as_deref())
+            .collect();
+        let invalid_ids: BTreeSet<&str> = comparison
+            .problems
+            .iter()
+            .filter_map(|problem| stored.entries.get(problem.entry)?.id.as_deref())
+            .collect();
+        // Drift is a change made without kctl. Losing only kctl's tag does not count: decK drops it
+        // whenever it writes the same configuration.
+        let drifted_ids: BTreeSet<&str> = comparison
+            .changes
+            .iter()
+            .filter(|change| !change.only_adds_tag())
+            .map(|change| change.id.as_str())
+            .collect();
+        Self {
+            managed_ids,
+            invalid_ids,
+            drifted_ids,
+        }
+    }
+
+    fn of(&self, id: &str) -> State {
+        if !self.managed_ids.contains(id) {
+            State::Foreign
+        } else if self.invalid_ids.contains(id) {
+            State::Invalid
+        } else if self.drifted_ids.contains(id) {
+            State::Drift
+        } else {
+            State::InSync
+        }
+    }
+}
+
 impl Listing {
     pub(super) const UNMASKED: Self = Self {
         with_secrets: true,
@@ -93,24 +141,7 @@ impl Listing {
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
         let comparison = compare_stored(selection, stored, kong);
-        let managed_ids: BTreeSet<&str> = stored
-            .entries
-            .iter()
-            .filter_map(|entry| entry.id.as_deref())
-            .collect();
-        let invalid_ids: BTreeSet<&str> = comparison
-            .problems
-            .iter()
-            .filter_map(|problem| stored.entries.get(problem.entry)?.id.as_deref())
-            .collect();
-        // Drift is a change made without kctl. Losing only kctl's tag does not count: decK drops it
-        // whenever it writes the same configuration.
-        let drifted_ids: BTreeSet<&str> = comparison
-            .changes
-            .iter()
-            .filter(|change| !change.only_adds_tag())
-            .map(|change| change.id.as_str())
-            .collect();
+        let states = States::new(stored, &comparison);
         let is_effective = match &self.request {
             Some(request) => find_effective(kong, index, request),
             None => HashMap::new(),
@@ -122,18 +153,9 @@ impl Listing {
                 continue;
             };
             let id = row.id.as_str();
-            let state = if !managed_ids.contains(id) {
-                State::Foreign
-            } else if invalid_ids.contains(id) {
-                State::Invalid
-            } else if drifted_ids.contains(id) {
-                State::Drift
-            } else {
-                State::InSync
-            };
             configs.push(ListedConfig {
                 entry,
-                state,
+                state: states.of(id),
                 effective: is_effective.get(id).copied(),
             });
         }
@@ -226,22 +248,7 @@ fn find_effective<'a>(
     index: &Index<'_>,
     request: &Scope,
 ) -> HashMap<&'a str, bool> {
-    let ids = index.resolve_ids(request);
-    let route = kong
-        .objects
-        .routes
-        .iter()
-        .find(|route| Some(&route.id) == ids.route.as_ref());
-    let request = effective::Request {
-        // A request on a route also belongs to that route's service.
-        service: ids
-            .service
-            .or_else(|| Some(route?.service.as_ref()?.id.clone())),
-        route: ids.route,
-        consumer: ids.consumer,
-        consumer_groups: ids.consumer_group.into_iter().collect(),
-    };
-
+    let request = resolve_request(request, kong, index);
     let mut enabled_by_plugin: BTreeMap<&str, Vec<&Row>> = BTreeMap::new();
     for row in &kong.rows {
         let is_disabled =
@@ -262,4 +269,23 @@ fn find_effective<'a>(
         }
     }
     is_effective
+}
+
+/// Turns the names that describe a client's request into ids.
+fn resolve_request(request: &Scope, kong: &KongSnapshot, index: &Index<'_>) -> effective::Request {
+    let ids = index.resolve_ids(request);
+    let route = kong
+        .objects
+        .routes
+        .iter()
+        .find(|route| Some(&route.id) == ids.route.as_ref());
+    effective::Request {
+        // A request on a route also belongs to that route's service.
+        service: ids
+            .service
+            .or_else(|| Some(route?.service.as_ref()?.id.clone())),
+        route: ids.route,
+        consumer: ids.consumer,
+        consumer_groups: ids.consumer_group.into_iter().collect(),
+    }
 }

@@ -31,7 +31,7 @@ pub struct ConfigSet {
     /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
     pub owned: BTreeSet<String>,
     /// Ids of the entities that differ from the last revision that Kong had. An agent writes only
-    /// these, unless it restores what others changed.
+    /// these, except when it reverts changes that were made without kctl.
     #[serde(default)]
     pub changed: BTreeSet<String>,
     /// Ids of the entities that kctl plans to create. Kong did not have them when it made the plan.
@@ -113,7 +113,8 @@ impl ConfigSet {
         }
     }
 
-    /// An entry that kctl has to create anew no longer counts, because its adopted entity is gone.
+    /// Whether kctl took the entry's entity over. That is no longer so if the entity was deleted,
+    /// and kctl plans to create it anew.
     fn is_adopted(&self, entry: &Entry) -> bool {
         entry
             .id
@@ -194,8 +195,12 @@ impl ConfigSet {
 
 /// Updates the scopes of entries whose objects were renamed in Kong.
 ///
-/// An entry's object is the one with the stored id, else the one with its name, else the one that
-/// its live entity is attached to.
+/// For example, an entry says `service: billing`, and Kong now calls that service `invoices`. The
+/// object is searched for in three ways, in this order:
+///
+/// 1. By the id that it had when the entry was stored, which is in `parents`.
+/// 2. By the name in the entry.
+/// 3. Through the entry's entity in Kong, which is attached to it.
 pub(super) fn follow_renames(
     entries: &mut [Entry],
     parents: &Parents,

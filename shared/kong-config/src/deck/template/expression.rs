@@ -125,7 +125,8 @@ fn read_raw_string(text: &str) -> Option<(Token, usize)> {
     if !content[end..].starts_with('`') {
         return None;
     }
-    Some((Token::Text(content[..end].to_owned()), end + 2))
+    let length_with_backticks = end + 2;
+    Some((Token::Text(content[..end].to_owned()), length_with_backticks))
 }
 
 /// Reads a string in double quotes, and returns it with its length.
@@ -147,6 +148,12 @@ fn read_quoted(text: &str) -> Option<(Token, usize)> {
     }
 }
 
+/// One step of a pipeline: a function with its arguments, such as `indent 4`, or a single value.
+struct Command {
+    tokens: Vec<Token>,
+    is_last: bool,
+}
+
 struct Expression<'a> {
     tokens: std::vec::IntoIter<Token>,
     env: &'a Env<'a>,
@@ -158,29 +165,32 @@ impl Expression<'_> {
     fn evaluate_pipeline(&mut self, end: &Token) -> Result<Token, ExpressionError> {
         let mut piped_value = None;
         loop {
-            let mut command = Vec::new();
-            let is_last_command = loop {
-                match self.tokens.next() {
-                    Some(Token::OpenParen) => {
-                        command.push(self.evaluate_pipeline(&Token::CloseParen)?)
-                    }
-                    Some(Token::Pipe) => break false,
-                    Some(token) if token == *end => break true,
-                    None | Some(Token::CloseParen | Token::End) => {
-                        return Err(error(
-                            "the brackets of an expression do not match",
-                            USAGE_HINT,
-                        ));
-                    }
-                    Some(token) => command.push(token),
-                }
-            };
-            command.extend(piped_value);
-            let value = self.evaluate_command(command)?;
-            if is_last_command {
+            let mut command = self.read_command(end)?;
+            command.tokens.extend(piped_value);
+            let value = self.evaluate_command(command.tokens)?;
+            if command.is_last {
                 return Ok(value);
             }
             piped_value = Some(value);
+        }
+    }
+
+    /// Reads tokens up to a `|` or up to `end`. A part in brackets is replaced by its value.
+    fn read_command(&mut self, end: &Token) -> Result<Command, ExpressionError> {
+        let mut tokens = Vec::new();
+        loop {
+            match self.tokens.next() {
+                Some(token) if token == Token::Pipe || token == *end => {
+                    let is_last = token == *end;
+                    return Ok(Command { tokens, is_last });
+                }
+                Some(Token::OpenParen) => tokens.push(self.evaluate_pipeline(&Token::CloseParen)?),
+                None | Some(Token::CloseParen | Token::End) => {
+                    let message = "the brackets of an expression do not match";
+                    return Err(error(message, USAGE_HINT));
+                }
+                Some(token) => tokens.push(token),
+            }
         }
     }
 

@@ -115,19 +115,7 @@ impl Merge {
         budget: &mut Budget,
         problems: &mut DeckProblems,
     ) -> Result<Vec<(Key, Node)>, FatalError> {
-        let sources = if self.value.is_map() {
-            std::slice::from_ref(&self.value)
-        } else {
-            self.value.elements()
-        };
-        let is_scalar_or_empty_list = sources.is_empty() && !self.value.is_null();
-        if is_scalar_or_empty_list || !sources.iter().all(Node::is_map) {
-            return fail(
-                "<< needs a map or a list of maps",
-                "refer to an anchor of a map: <<: *name",
-            );
-        }
-
+        let sources = self.source_maps()?;
         let mut entries = Vec::new();
         let mut copied_keys = BTreeSet::new();
         for (key, node) in sources.iter().flat_map(Node::entries) {
@@ -152,5 +140,22 @@ impl Merge {
             }
         }
         Ok(entries)
+    }
+
+    /// The maps that `<<` names.
+    fn source_maps(&self) -> Result<&[Node], FatalError> {
+        let value = &self.value;
+        if value.is_map() {
+            Ok(std::slice::from_ref(value))
+        } else if value.is_null() {
+            Ok(&[])
+        } else if value.is_list() && value.elements().iter().all(Node::is_map) {
+            Ok(value.elements())
+        } else {
+            fail(
+                "<< needs a map or a list of maps",
+                "refer to an anchor of a map: <<: *name",
+            )
+        }
     }
 }

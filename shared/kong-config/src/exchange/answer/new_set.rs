@@ -1,0 +1,119 @@
+//! Builds the [`ConfigSet`] that the control plane stores if it carries out a request. An agent
+//! does this after it has compared the request with its Kong.
+//!
+//! An *entry* is a plugin configuration in the set; an *entity* or *row* is one in Kong. *Objects*
+//! are the services, routes and consumers that they refer to. kctl *owns* the entities that it may
+//! change or delete, and *adopts* an entity when it takes it over from another tool. A *mask*
+//! (`****`) in an entry stands for the secret that Kong has.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use crate::PackedJson;
+use crate::compare::{Action, Change, Comparison, Row};
+use crate::entry::Entry;
+use crate::exchange::{ConfigSet, KongSnapshot, Listing, Question};
+use crate::scope::Index;
+use crate::secret::contains_mask;
+
+impl Question {
+    /// The new set, with the ids that the comparison chose, and Kong's values in place of masks.
+    pub(super) fn build_set(
+        &self,
+        entries: &[&Entry],
+        comparison: &Comparison,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> ConfigSet {
+        let live_rows: HashMap<&str, &Row> =
+            kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
+        let new_bodies: HashMap<&str, &PackedJson> = comparison
+            .changes
+            .iter()
+            .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
+            .collect();
+
+        let mut set = ConfigSet {
+            entries: Vec::with_capacity(entries.len()),
+            ..self.stored.clone()
+        };
+        set.record_changes(&comparison.changes, &live_rows);
+
+        for (number, entry) in entries.iter().enumerate() {
+            let mut entry = Entry::clone(entry);
+            // The comparison chose no id for an entry with a problem, which is stored unchanged.
+            if let Some(id) = comparison.ids.get(&number) {
+                let live_row = live_rows.get(id.as_str()).copied();
+                entry.id = Some(id.clone());
+                set.record_parents(id, &entry, index);
+                set.take_ownership(id, live_row, kong, index);
+
+                // Without a database, the ids of objects can differ from node to node, so the
+                // entry must refer to them by name.
+                if kong.declarative {
+                    entry.scope = index.to_portable(&entry.scope);
+                }
+
+                // The real secrets are in the body of the change. An entry without a change takes
+                // them from Kong's entity.
+                let new_body = new_bodies.get(id.as_str()).copied();
+                if let Some(body) = new_body.or(live_row.map(|row| &row.fields)) {
+                    unmask_config(&mut entry, body);
+                }
+            }
+            set.entries.push(entry);
+        }
+        set
+    }
+}
+
+impl ConfigSet {
+    /// Records which entities have to be written, created and deleted.
+    fn record_changes(&mut self, changes: &[Change], live_rows: &HashMap<&str, &Row>) {
+        for Change { id, action, .. } in changes {
+            self.changed.insert(id.clone());
+            if *action == Action::Delete {
+                // The set records a deletion as an id that is in `owned` but has no entry.
+                self.owned.insert(id.clone());
+            } else if !live_rows.contains_key(id.as_str()) {
+                self.created.insert(id.clone());
+            }
+        }
+    }
+
+    /// Stores the ids of the objects that an entry refers to, to find them again after a rename.
+    fn record_parents(&mut self, id: &str, entry: &Entry, index: &Index<'_>) {
+        if !entry.scope.is_global() {
+            self.parents
+                .insert(id.to_owned(), index.resolve_ids(&entry.scope));
+        }
+    }
+
+    /// Marks an id as owned. If that adopts the existing entity `live_row`, saves a copy of the
+    /// entity, so that an undo can restore it.
+    fn take_ownership(
+        &mut self,
+        id: &str,
+        live_row: Option<&Row>,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) {
+        let is_newly_owned = self.owned.insert(id.to_owned());
+        if is_newly_owned
+            && let Some(row) = live_row
+            && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
+        {
+            self.adopted.insert(id.to_owned(), original);
+        }
+    }
+}
+
+/// Replaces a configuration that contains masks by the one in `body`.
+fn unmask_config(entry: &mut Entry, body: &PackedJson) {
+    if contains_mask(&entry.config.to_value())
+        && let Some(Value::Object(config)) = body.unpack().remove("config")
+    {
+        entry.config = config.into();
+    }
+}

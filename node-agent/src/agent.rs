@@ -7,22 +7,22 @@
 //! 3. Publish the node's status.
 //! 4. Ask [`reconcile`] for the next [`Action`] and execute it. If there is none, sleep.
 //!
-//! A list of plugins is *proven* once the agent has checked that the running Kong has loaded it. A
-//! *grant* is the leader's permission to change a plugin. A *link directory* has links to the files
-//! of one list of plugins. *Old workers* are those from before a reload that still finish requests.
-//!
-//! To *enact* a list of plugins is to reload the running Kong with it. To *arrange* it is to write
-//! it for the next start of a Kong that is down, and `Confirm` records that this start has
-//! happened. A *preflight* tests a list in a temporary Kong.
+//! A *proof* is the check that the running Kong has loaded a list of plugins; the last list that
+//! passed it is the *proven* one. A *link directory* has links to the files of one such list.
+//! *Old workers* are nginx workers from before a reload that still finish their requests.
 
 mod drain;
 mod enact;
+mod execute;
+mod files;
+mod kong_change;
 mod preflight;
 mod proof_cache;
 mod rehearsal;
+mod rollback;
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +32,11 @@ use kctl_agent_core::gateway::{Gateway, KongObservation};
 use kctl_agent_core::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_agent_core::repairs::Repairs;
 use kctl_agent_core::status;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_net::disk;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{
-    EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement, ReleaseRef, StepWord,
-};
+use kctl_shared::spec::{EntityReport, Failure, NodeSpec, NodeStatus, StepWord};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -50,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::artifact_source::ArtifactSource;
 use crate::boot_gate::fallback;
 use crate::ledger::Ledger;
-use crate::packages::{LinkTargets, Packages};
+use crate::packages::Packages;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
 use proof_cache::ProofCache;
@@ -74,6 +69,33 @@ struct TimedObservation {
     kong: KongObservation,
 }
 
+/// What one turn of the loop leaves for the next.
+struct LoopState {
+    proof_cache: ProofCache,
+    /// Counts and limits the reloads with which the agent repairs Kong on its own.
+    repairs: Repairs,
+    last_action_at: Instant,
+    /// Set after an action that has left Kong untouched, because a new observation costs Kong time.
+    cached_observation: Option<TimedObservation>,
+}
+
+impl LoopState {
+    fn new() -> Self {
+        Self {
+            proof_cache: ProofCache::default(),
+            repairs: Repairs::default(),
+            last_action_at: Instant::now(),
+            cached_observation: None,
+        }
+    }
+
+    fn take_recent_observation(&mut self) -> Option<TimedObservation> {
+        self.cached_observation
+            .take()
+            .filter(|cached| cached.taken_at.elapsed() < IDLE_INTERVAL)
+    }
+}
+
 /// The main loop, with its connections to Kong, the disk and the agent's other tasks.
 /// [`crate::entry`] builds it; tests pass simulated connections.
 #[expect(missing_debug_implementations, reason = "ports have none")]
@@ -90,13 +112,14 @@ pub struct Agent {
     /// The last comparison of Kong's plugin configurations with those that kctl manages.
     pub comparisons: watch::Receiver<Option<ConfigReport>>,
     pub policy: AgentPolicy,
-    /// The node's own keys; see [`crate::config::Config::signed_by`].
+    /// Public keys from the node's configuration. If there are any, a release needs a signature by
+    /// one.
     pub signers: BTreeSet<String>,
     pub balancer: Balancer,
     pub monitor: Arc<Monitor>,
-    /// The status has the free space of these.
+    /// The directories whose free disk space the status reports.
     pub directories: Vec<PathBuf>,
-    /// The accepted spec, for the entity worker.
+    /// Passes the spec in the ledger on to the agent's other tasks.
     pub accepted: watch::Sender<Option<NodeSpec>>,
 }
 
@@ -116,30 +139,20 @@ impl Agent {
     /// The main loop; the module's documentation lists the steps of a turn.
     async fn follow_specs(mut self, shutdown: CancellationToken) {
         self.publish_accepted_spec();
-        let mut proof_cache = ProofCache::default();
-        let mut repairs = Repairs::default();
-        let mut last_action_at = Instant::now();
-        let mut cached_observation: Option<TimedObservation> = None;
-
+        let mut state = LoopState::new();
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
                 self.accept(spec);
             }
 
-            // An observation costs Kong time, so reuse the last one after a quick fetch or
-            // preflight.
-            let recent_observation = cached_observation
-                .take()
-                .filter(|cached| cached.taken_at.elapsed() < IDLE_INTERVAL);
+            let recent_observation = state.take_recent_observation();
             let is_observation_cached = recent_observation.is_some();
             let TimedObservation { taken_at, kong } = match recent_observation {
                 Some(observation) => observation,
                 None => self.maintain_servers_and_observe().await,
             };
-            let observed = self
-                .observe_node(&mut proof_cache, &mut repairs, kong)
-                .await;
+            let observed = self.observe_node(&mut state, kong).await;
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
@@ -148,53 +161,73 @@ impl Agent {
             self.publish(spec, &observed, None);
 
             let action = self.choose_action(spec, &observed, Timestamp::now());
-            let leaves_kong_untouched = matches!(
-                action,
-                Some(Action::Fetch { .. } | Action::Preflight { .. })
-            );
-            let is_enact = matches!(action, Some(Action::Enact { .. }));
-            // A cached observation is good enough for an action that leaves Kong untouched, and for
-            // `Enact`, which observes Kong again itself. Otherwise, observe and decide again.
-            let tolerates_cached_observation = leaves_kong_untouched || is_enact;
-            if is_observation_cached && !tolerates_cached_observation {
+            if is_observation_cached && needs_fresh_observation(action.as_ref()) {
                 continue;
             }
-
             if let Some(action) = action {
-                log_action(&action, &observed);
-                repairs.record_action(&action, &observed);
-                self.execute(action, spec, &observed).await;
-
-                // A successful change ends with a proof, which the next turn need not repeat.
-                if is_enact && self.ledger.record().proven != observed.proven {
-                    proof_cache.record_proof(&observed.kong, self.ledger.record().proven.clone());
-                }
-                if leaves_kong_untouched {
-                    cached_observation = Some(TimedObservation {
-                        taken_at,
-                        kong: observed.kong,
-                    });
-                }
-                last_action_at = Instant::now();
+                self.act(action, spec, observed, taken_at, &mut state).await;
                 continue;
             }
-
-            // Nothing is due, so sleep until something may have changed.
-            let pause = self.choose_pause(spec, &observed, last_action_at);
-            let old_workers = observed.kong.facts.old_workers;
-            // All arms only wait, so dropping them loses nothing.
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                spec = self.specs.recv() => match spec {
-                    Some(spec) => self.accept(spec),
-                    None => return,
-                },
-                _ = self.entities.changed() => {}
-                Ok(()) = self.comparisons.changed() => {}
-                () = tokio::time::sleep(pause) => {}
-                () = wait_for_old_worker_exit(&*self.gateway, old_workers, last_action_at) => {}
+            let next = self.sleep(spec, &observed, state.last_action_at, &shutdown).await;
+            if next.is_break() {
+                return;
             }
         }
+    }
+
+    /// Executes `action`, and keeps in `state` what the next turn can reuse.
+    async fn act(
+        &mut self,
+        action: Action,
+        spec: Option<&NodeSpec>,
+        observed: NodeObservation,
+        observed_at: Instant,
+        state: &mut LoopState,
+    ) {
+        let changes_running_kong = matches!(action, Action::Enact { .. });
+        let can_reuse_observation = leaves_kong_untouched(&action);
+
+        log_action(&action, &observed);
+        state.repairs.record_action(&action, &observed);
+        self.execute(action, spec, &observed).await;
+
+        // A successful change ends with a proof, which the next turn need not repeat.
+        let proven_now = &self.ledger.record().proven;
+        if changes_running_kong && *proven_now != observed.proven {
+            state.proof_cache.record_proof(&observed.kong, proven_now.clone());
+        }
+        if can_reuse_observation {
+            state.cached_observation = Some(TimedObservation {
+                taken_at: observed_at,
+                kong: observed.kong,
+            });
+        }
+        state.last_action_at = Instant::now();
+    }
+
+    /// Sleeps until something may have changed. Returns `Break` if the agent has to stop.
+    async fn sleep(
+        &mut self,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+        last_action_at: Instant,
+        shutdown: &CancellationToken,
+    ) -> ControlFlow<()> {
+        let pause = self.choose_pause(spec, observed, last_action_at);
+        let old_workers = observed.kong.facts.old_workers;
+        // All arms only wait, so dropping them loses nothing.
+        tokio::select! {
+            () = shutdown.cancelled() => return ControlFlow::Break(()),
+            spec = self.specs.recv() => match spec {
+                Some(spec) => self.accept(spec),
+                None => return ControlFlow::Break(()),
+            },
+            _ = self.entities.changed() => {}
+            Ok(()) = self.comparisons.changed() => {}
+            () = tokio::time::sleep(pause) => {}
+            () = wait_for_old_worker_exit(&*self.gateway, old_workers, last_action_at) => {}
+        }
+        ControlFlow::Continue(())
     }
 
     /// Starts or stops the server processes of Go plugins as needed, then observes Kong.
@@ -256,15 +289,11 @@ impl Agent {
     }
 
     /// Combines the observation of Kong with the ledger and the plugin files. Also updates
-    /// `proof_cache`, and the count of repairs that limits the agent's own reloads.
-    async fn observe_node(
-        &self,
-        proof_cache: &mut ProofCache,
-        repairs: &mut Repairs,
-        kong: KongObservation,
-    ) -> NodeObservation {
+    /// the cached proof and the count of repairs in `state`.
+    async fn observe_node(&self, state: &mut LoopState, kong: KongObservation) -> NodeObservation {
         let record = self.ledger.record();
-        let proof_failure = proof_cache
+        let proof_failure = state
+            .proof_cache
             .check(&*self.gateway, &record.proven, &kong)
             .await
             .err();
@@ -298,7 +327,7 @@ impl Agent {
             repairs_stopped: None,
         };
         // These two fields are computed from the others, and have only placeholders above.
-        observed.repairs_stopped = repairs.update(
+        observed.repairs_stopped = state.repairs.update(
             record.spec.as_ref(),
             &observed,
             proof_failure,
@@ -333,194 +362,21 @@ impl Agent {
         self.monitor.add_to(&mut status);
         send_if_changed(&self.status, status);
     }
+}
 
-    /// Publishes the step that `action` begins, and executes it. The outcome goes into the ledger.
-    async fn execute(
-        &mut self,
-        action: Action,
-        spec: Option<&NodeSpec>,
-        observed: &NodeObservation,
-    ) {
-        match action {
-            Action::Fetch {
-                plugin,
-                grant,
-                release,
-            } => {
-                self.publish(
-                    spec,
-                    observed,
-                    Some((std::slice::from_ref(&plugin), StepWord::Fetching)),
-                );
-                self.fetch(&plugin, grant, &release, spec, observed).await;
-            }
-            Action::Preflight {
-                plugins,
-                wanted,
-                how,
-            } => {
-                let names: Vec<PluginName> = plugins.keys().cloned().collect();
-                self.publish(spec, observed, Some((&names, StepWord::Preflight)));
-                self.preflight(&plugins, wanted, how, spec, observed).await;
-            }
-            Action::Enact { plugins, wanted } => {
-                let names: Vec<PluginName> = plugins.keys().cloned().collect();
-                self.publish(spec, observed, Some((&names, StepWord::Linking)));
-                self.enact(&plugins, wanted, spec, observed).await;
-            }
-            Action::Arrange {
-                plugin,
-                grant,
-                wanted,
-            } => {
-                self.publish(
-                    spec,
-                    observed,
-                    Some((std::slice::from_ref(&plugin), StepWord::Configuring)),
-                );
-                self.arrange(&plugin, grant, wanted, spec, observed).await;
-            }
-            Action::Confirm => self
-                .ledger
-                .update("ledger.confirmed", |record| record.next_start.confirm()),
-            Action::Drain { plugins } => {
-                let names: Vec<PluginName> = plugins.keys().cloned().collect();
-                self.publish(spec, observed, Some((&names, StepWord::Draining)));
-                self.drain(&plugins).await;
-            }
-            Action::Undrain => self.undrain().await,
-            Action::RollBack => self.roll_back(spec, observed).await,
-            Action::Delete { plugin, placement } => {
-                self.publish(
-                    spec,
-                    observed,
-                    Some((std::slice::from_ref(&plugin), StepWord::Purging)),
-                );
-                let plugin_spec = spec.and_then(|spec| spec.plugins.get(&plugin));
-                // A plugin that the spec does not name has no grant; its retries use the default.
-                let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
-                let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
-                if let Err(failure) = self.delete(&plugin, &placement, enabled, observed).await {
-                    self.retry_later(&plugin, grant, failure);
-                }
-            }
-            Action::DeleteIdleLinkDirs => {
-                if let Err(failure) = self.delete_idle_link_dirs(observed).await {
-                    tracing::warn!(%failure, "could not delete old generations");
-                    // The action stays due, so without a pause the loop would spin.
-                    tokio::time::sleep(IDLE_INTERVAL).await;
-                }
-            }
-        }
-    }
+/// Whether the action only downloads files, or tests them in a temporary Kong.
+fn leaves_kong_untouched(action: &Action) -> bool {
+    matches!(action, Action::Fetch { .. } | Action::Preflight { .. })
+}
 
-    /// Downloads a release, stages its files, and records the outcome.
-    async fn fetch(
-        &mut self,
-        plugin: &PluginName,
-        grant: Grant,
-        release: &ReleaseRef,
-        spec: Option<&NodeSpec>,
-        observed: &NodeObservation,
-    ) {
-        if let Err(fault) = self.check_signature(spec, plugin, &release.digest) {
-            return self.fail(plugin, grant, fault.into());
-        }
-
-        let staging_dir = self.packages.staging_dir();
-        let outcome = match self.artifacts.fetch(&release.digest, &staging_dir).await {
-            Ok(artifact) => {
-                let lua_path = observed.kong.lua_path.as_deref();
-                self.packages
-                    .stage(plugin, release, artifact, lua_path)
-                    .await
-            }
-            Err(fault) if fault.code == Code::DISK_FULL => Err(fault.into()),
-            Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
-        };
-
-        let was_damaged = observed
-            .damaged
-            .get(plugin)
-            .is_some_and(|placements| placements.contains(&release.placement()));
-        match outcome {
-            Ok(()) => self.ledger.update("ledger.worked", |record| {
-                record.attempts.succeed(plugin, grant);
-                // Kong may have loaded the damaged files, so the plugin still needs a reload.
-                if was_damaged {
-                    record.tainted.insert(plugin.clone());
-                }
-            }),
-            // Network and disk problems may pass, so retry them. Wrong bytes are final.
-            Err(failure) if is_transient(&failure) => self.retry_later(plugin, grant, failure),
-            Err(failure) => self.fail(plugin, grant, failure),
-        }
-    }
-
-    fn check_signature(
-        &self,
-        spec: Option<&NodeSpec>,
-        plugin: &PluginName,
-        digest: &Digest,
-    ) -> Result<(), Fault> {
-        spec.map_or(Ok(()), |spec| {
-            spec.signed.check(&self.signers, plugin, digest)
-        })
-    }
-
-    /// Creates a new link directory for `wanted`.
-    fn link(
-        &mut self,
-        wanted: &WantedPlugins,
-        links: LinkTargets,
-    ) -> Result<Option<PathBuf>, Failure> {
-        self.packages
-            .create_link_dir(self.ledger.reserve_link_dir_number(), wanted, links)
-    }
-
-    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they
-    /// needed.
-    async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
-        self.gateway.maintain_servers().await;
-        self.packages
-            .delete_idle_link_dirs(&link_dirs_in_use(observed))
-    }
-
-    /// Deletes the files of one release. `enabled` is the release of the plugin that stays, if any.
-    async fn delete(
-        &mut self,
-        plugin: &PluginName,
-        placement: &Placement,
-        enabled: Option<&ReleaseRef>,
-        observed: &NodeObservation,
-    ) -> Result<(), Failure> {
-        // Delete the link directories that link to the files first, so that no dangling link
-        // remains.
-        self.delete_idle_link_dirs(observed).await?;
-        // Other plugins may `require` these modules, and no other release will provide them.
-        if enabled.is_none() && self.packages.removal_affects_shared_tree(plugin, placement) {
-            self.ensure_files_not_required(plugin, placement, observed)
-                .await?;
-        }
-        self.packages.remove(plugin, placement).await
-    }
-
-    /// Records a final failure. Only a new grant lets the agent try again.
-    fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
-        tracing::warn!(%plugin, %grant, %failure, "failed");
-        self.ledger.update("ledger.failed", |record| {
-            record.attempts.fail(plugin, grant, failure)
-        });
-    }
-
-    /// Records why the plugin has to wait, and schedules its next try.
-    fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
-        tracing::info!(%plugin, %grant, %why, "waiting");
-        self.ledger.update("ledger.waits", |record| {
-            record
-                .attempts
-                .retry_later(plugin, grant, why, Timestamp::now())
-        });
+/// Whether a decision that rests on a cached observation has to be made again with a new one.
+fn needs_fresh_observation(decision: Option<&Action>) -> bool {
+    match decision {
+        // This action observes Kong again itself, before it reloads Kong.
+        Some(Action::Enact { .. }) => false,
+        Some(action) => !leaves_kong_untouched(action),
+        // The agent would sleep, although an action may have become due.
+        None => true,
     }
 }
 

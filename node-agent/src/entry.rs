@@ -160,20 +160,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let _lua_dir_lock = DirectoryLock::acquire(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
 
-    // Observe Kong before the first message to the control plane, so that its first status is
-    // correct.
-    let KongObservation {
-        facts: kong,
-        shipped,
-        ..
-    } = gateway.observe().await;
-    let first_status = NodeStatus {
-        kong,
-        shipped,
-        // Unlike older agents, this one can write plugin configurations.
-        configures: true,
-        ..NodeStatus::default()
-    };
+    let first_status = observe_first_status(&*gateway).await;
 
     // Create the channels between the tasks.
     let first_member = CurrentMember::configured(&control_plane[0]);
@@ -258,4 +245,21 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     drop(entity_worker.await);
     drop(config_worker.await);
     Ok(())
+}
+
+/// Observes Kong before the first message to the control plane, so that the first status is
+/// correct.
+async fn observe_first_status(gateway: &dyn Gateway) -> NodeStatus {
+    let KongObservation {
+        facts: kong,
+        shipped,
+        ..
+    } = gateway.observe().await;
+    NodeStatus {
+        kong,
+        shipped,
+        // Unlike older agents, this one can write plugin configurations.
+        configures: true,
+        ..NodeStatus::default()
+    }
 }

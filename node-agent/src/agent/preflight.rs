@@ -30,6 +30,14 @@ use crate::packages::LinkTargets;
 /// Names the write of a failure to the ledger, for the tests that inject faults.
 const FAILURE_WRITE: &str = "ledger.failed";
 
+/// How a preflight has ended, unless it failed.
+pub(super) enum PreflightEnd {
+    /// The change may go on. The value tells which check was made.
+    Passed(PreflightCheck),
+    /// A newer spec has cancelled a rehearsal.
+    Cancelled,
+}
+
 impl Agent {
     /// Tests `wanted`, which changes `plugins`, and records the outcome.
     pub(super) async fn preflight(
@@ -47,34 +55,24 @@ impl Agent {
             .run_scratch_kong(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
             .await;
 
-        // A *rescue* rolls a harmful change back to a release that has run before. A preflight that
-        // reaches no verdict must not delay it, and the reload has its own checks.
-        let is_rescue = purpose(plugins, spec) == Purpose::Rescue;
-        if is_rescue
-            && let Err(failure) = &outcome
-            && preflight::is_inconclusive(&failure.code)
+        if let Err(failure) = &outcome
+            && may_skip_preflight(purpose(plugins, spec), failure)
         {
             tracing::warn!(%failure, "going back without a preflight");
-            outcome = Ok(Some(PreflightCheck::Skipped));
+            outcome = Ok(PreflightEnd::Passed(PreflightCheck::Skipped));
         }
         delete_link_dir(&wanted);
 
         match outcome {
-            // A rehearsal was cancelled. The preflight stays due if the spec still asks for it.
-            Ok(None) => {}
+            // The preflight stays due if the spec still asks for it.
+            Ok(PreflightEnd::Cancelled) => {}
             // Not durable: after a power loss the preflight runs again.
-            Ok(Some(check)) => self.ledger.update_in_memory(|record| {
-                let kong_runs_proven_list = observed.proof_holds;
-                if kong_runs_proven_list {
-                    pass_running_releases(&mut record.attempts, plugins, spec, observed);
-                }
-                record
-                    .attempts
-                    .record_passed_preflight(plugins, &wanted, how);
-                record.attempts.record_check(plugins, &wanted, check);
-                record
-                    .attempts
-                    .record_rehearsals(plugins, &rehearsals.reports);
+            Ok(PreflightEnd::Passed(check)) => self.ledger.update_in_memory(|record| {
+                let attempts = &mut record.attempts;
+                pass_running_releases(attempts, plugins, spec, observed);
+                attempts.record_passed_preflight(plugins, &wanted, how);
+                attempts.record_check(plugins, &wanted, check);
+                attempts.record_rehearsals(plugins, &rehearsals.reports);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) if failure.code == Code::REHEARSAL_FAILED => {
@@ -109,7 +107,6 @@ impl Agent {
     }
 
     /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
-    /// Returns `None` if a rehearsal was cancelled.
     async fn run_scratch_kong(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -118,7 +115,7 @@ impl Agent {
         rehearsals: &mut Rehearsals,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
-    ) -> Result<Option<PreflightCheck>, Failure> {
+    ) -> Result<PreflightEnd, Failure> {
         wanted.link_dir = self.link(wanted, LinkTargets::Preflight)?;
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
@@ -138,7 +135,7 @@ impl Agent {
             }
             _ => self.gateway.preflight(wanted, how, &checks).await,
         };
-        outcome.map(Some)
+        outcome.map(PreflightEnd::Passed)
     }
 
     /// Checks that Kong still loads once a plugin's files are deleted from a shared LuaRocks tree.
@@ -178,6 +175,14 @@ impl Agent {
     }
 }
 
+/// Whether the change goes on although its preflight has ended with `failure`.
+///
+/// A *rescue* rolls a harmful change back to a release that has run before. A preflight that
+/// reaches no verdict must not delay it, and the reload has its own checks.
+fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
+    purpose == Purpose::Rescue && preflight::is_inconclusive(&failure.code)
+}
+
 /// Counts the releases that Kong runs now as passed, so that a rollback to them does not have to
 /// wait for a preflight.
 fn pass_running_releases(
@@ -186,6 +191,10 @@ fn pass_running_releases(
     spec: Option<&NodeSpec>,
     observed: &NodeObservation,
 ) {
+    let kong_runs_proven_list = observed.proof_holds;
+    if !kong_runs_proven_list {
+        return;
+    }
     for (plugin, grant) in plugins {
         let running = observed.proven.listed.get(plugin);
         let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
@@ -210,20 +219,21 @@ fn select_config_checks(
         let is_under_test =
             release_to_test.is_some() && release_to_test == wanted.listed.get(plugin);
         if is_under_test && !plugin_spec.force_config {
-            let goes_back = spec.purpose(plugin).goes_back();
-            let check = ConfigCheck {
-                secrets: spec
-                    .secrets
-                    .get(plugin.as_str())
-                    .cloned()
-                    .unwrap_or_default(),
-                goes_back,
-                may_drop_values: goes_back || spec.may_drop_values.contains(plugin),
-            };
-            checks.insert(plugin.clone(), check);
+            checks.insert(plugin.clone(), build_config_check(plugin, spec));
         }
     }
     checks
+}
+
+fn build_config_check(plugin: &PluginName, spec: &NodeSpec) -> ConfigCheck {
+    let goes_back = spec.purpose(plugin).goes_back();
+    ConfigCheck {
+        secrets: spec.secrets.get(plugin.as_str()).cloned().unwrap_or_default(),
+        goes_back,
+        // An earlier release may lack fields that are configured now. That must not block a
+        // rollback.
+        may_drop_values: goes_back || spec.may_drop_values.contains(plugin),
+    }
 }
 
 /// Deletes the temporary link directory of `wanted`.

@@ -60,6 +60,27 @@ impl ProofCache {
             return Ok(());
         }
 
+        self.ensure_all_loaded(proven, kong)?;
+
+        // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected
+        // it. Only a full check shows which files Kong runs now.
+        let has_prepared_configuration = kong.prepared_plugins.is_some();
+        if has_prepared_configuration && !is_proven_list_prepared {
+            self.last_proof = None;
+        }
+        // The server of a plugin in Go can become unusable while master and list stay the same.
+        if kong.has_unusable_server || !self.contains(&needed_proof) {
+            let proof = gateway.prove_running(proven).await;
+            proof.inspect_err(
+                |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),
+            )?;
+            self.last_proof = Some(needed_proof);
+        }
+        Ok(())
+    }
+
+    /// The cheap check: Kong has loaded a plugin of each name. A missing one voids the last proof.
+    fn ensure_all_loaded(&mut self, proven: &WantedPlugins, kong: &KongObservation) -> Result<(), Failure> {
         let Some(loaded) = &kong.loaded else {
             return Err(kong.trouble.clone().unwrap_or_else(|| {
                 Failure::new(
@@ -78,21 +99,6 @@ impl ProofCache {
                 Code::PROOF_LOST,
                 format!("the running Kong has not loaded {plugin}"),
             ));
-        }
-
-        // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected
-        // it.
-        let has_prepared_configuration = kong.prepared_plugins.is_some();
-        if has_prepared_configuration && !is_proven_list_prepared {
-            self.last_proof = None;
-        }
-        // The server of a plugin in Go can become unusable while master and list stay the same.
-        if kong.has_unusable_server || !self.contains(&needed_proof) {
-            let proof = gateway.prove_running(proven).await;
-            proof.inspect_err(
-                |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),
-            )?;
-            self.last_proof = Some(needed_proof);
         }
         Ok(())
     }

@@ -5,13 +5,14 @@ use kctl_agent_core::reconcile::NodeObservation;
 use kctl_agent_core::reconcile::rehearsals::{Rehearsals, must_cancel};
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::rehearsal_text::describe_failure;
-use kctl_shared::spec::{Failure, NodeSpec, PreflightCheck};
+use kctl_shared::spec::{Failure, NodeSpec};
 use tokio_util::sync::CancellationToken;
 
 use super::Agent;
+use super::preflight::PreflightEnd;
 
 impl Agent {
-    /// Tests `wanted`, and adds the reports to `rehearsals`. Returns `None` if it was cancelled.
+    /// Tests `wanted`, and adds the reports to `rehearsals`.
     ///
     /// # Errors
     /// Those of a preflight, and `REHEARSAL_FAILED`.
@@ -23,7 +24,7 @@ impl Agent {
         rehearsals: &mut Rehearsals,
         spec: &NodeSpec,
         observed: &NodeObservation,
-    ) -> Result<Option<PreflightCheck>, Failure> {
+    ) -> Result<PreflightEnd, Failure> {
         let Rehearsals { tasks, reports } = rehearsals;
         let cancel = CancellationToken::new();
         // An agent that stops drops this future.
@@ -53,7 +54,7 @@ impl Agent {
         };
         if cancel.is_cancelled() {
             tracing::info!("cancelled the rehearsal");
-            return Ok(None);
+            return Ok(PreflightEnd::Cancelled);
         }
 
         let (check, new_reports) = outcome?;
@@ -61,6 +62,9 @@ impl Agent {
         let failure = reports
             .iter()
             .find_map(|(plugin, report)| describe_failure(plugin, report));
-        failure.map_or(Ok(Some(check)), Err)
+        match failure {
+            Some(failure) => Err(failure),
+            None => Ok(PreflightEnd::Passed(check)),
+        }
     }
 }

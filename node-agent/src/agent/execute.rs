@@ -1,0 +1,219 @@
+//! Executes the [`Action`] that the agent's main loop has chosen. Fetching and deleting files is
+//! done here; the other actions have their own modules.
+//!
+//! Each outcome goes into the *ledger*, the agent's state file, under the plugin's *grant*: the
+//! leader's permission for this change. A label such as `"ledger.failed"` names the write for the
+//! tests that inject faults. Kong loads plugins through a *link directory* of links to their files.
+
+use std::collections::BTreeMap;
+
+use kctl_agent_core::action::Action;
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, Grant, NodeSpec, Placement, ReleaseRef, StepWord};
+use kctl_shared::time::Timestamp;
+
+use super::{Agent, IDLE_INTERVAL, is_transient, link_dirs_in_use};
+
+impl Agent {
+    /// Publishes the step that `action` begins, and executes it. The outcome goes into the ledger.
+    pub(super) async fn execute(
+        &mut self,
+        action: Action,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
+        self.publish_first_step(&action, spec, observed);
+        match action {
+            Action::Fetch {
+                plugin,
+                grant,
+                release,
+            } => {
+                self.fetch(&plugin, grant, &release, spec, observed).await;
+            }
+            Action::Preflight {
+                plugins,
+                wanted,
+                how,
+            } => {
+                self.preflight(&plugins, wanted, how, spec, observed).await;
+            }
+            Action::Enact { plugins, wanted } => {
+                self.enact(&plugins, wanted, spec, observed).await;
+            }
+            Action::Arrange {
+                plugin,
+                grant,
+                wanted,
+            } => {
+                self.arrange(&plugin, grant, wanted, spec, observed).await;
+            }
+            // Kong has started with the plugins that `Arrange` wrote while it was down.
+            Action::Confirm => self
+                .ledger
+                .update("ledger.confirmed", |record| record.next_start.confirm()),
+            Action::Drain { plugins } => {
+                self.drain(&plugins).await;
+            }
+            Action::Undrain => self.undrain().await,
+            Action::RollBack => self.roll_back(spec, observed).await,
+            Action::Delete { plugin, placement } => {
+                self.delete(&plugin, &placement, spec, observed).await;
+            }
+            Action::DeleteIdleLinkDirs => {
+                if let Err(failure) = self.delete_idle_link_dirs(observed).await {
+                    tracing::warn!(%failure, "could not delete old generations");
+                    // The action stays due, so without a pause the loop would spin.
+                    tokio::time::sleep(IDLE_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Shows in the node's status which plugins `action` works on, and what it does first.
+    fn publish_first_step(&self, action: &Action, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+        let publish_one = |plugin: &PluginName, step: StepWord| {
+            self.publish(spec, observed, Some((std::slice::from_ref(plugin), step)));
+        };
+        let publish_all = |plugins: &BTreeMap<PluginName, Grant>, step: StepWord| {
+            let names: Vec<PluginName> = plugins.keys().cloned().collect();
+            self.publish(spec, observed, Some((&names, step)));
+        };
+        match action {
+            Action::Fetch { plugin, .. } => publish_one(plugin, StepWord::Fetching),
+            Action::Preflight { plugins, .. } => publish_all(plugins, StepWord::Preflight),
+            Action::Enact { plugins, .. } => publish_all(plugins, StepWord::Linking),
+            Action::Arrange { plugin, .. } => publish_one(plugin, StepWord::Configuring),
+            Action::Drain { plugins } => publish_all(plugins, StepWord::Draining),
+            Action::Delete { plugin, .. } => publish_one(plugin, StepWord::Purging),
+            Action::Confirm | Action::Undrain | Action::RollBack | Action::DeleteIdleLinkDirs => {}
+        }
+    }
+
+    /// Downloads a release, stages its files, and records the outcome.
+    async fn fetch(
+        &mut self,
+        plugin: &PluginName,
+        grant: Grant,
+        release: &ReleaseRef,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
+        if let Err(fault) = self.check_signature(spec, plugin, &release.digest) {
+            return self.fail(plugin, grant, fault.into());
+        }
+
+        let staging_dir = self.packages.staging_dir();
+        let outcome = match self.artifacts.fetch(&release.digest, &staging_dir).await {
+            Ok(artifact) => {
+                let lua_path = observed.kong.lua_path.as_deref();
+                self.packages
+                    .stage(plugin, release, artifact, lua_path)
+                    .await
+            }
+            Err(fault) if fault.code == Code::DISK_FULL => Err(fault.into()),
+            Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
+        };
+
+        let was_damaged = observed
+            .damaged
+            .get(plugin)
+            .is_some_and(|placements| placements.contains(&release.placement()));
+        match outcome {
+            Ok(()) => self.ledger.update("ledger.worked", |record| {
+                record.attempts.succeed(plugin, grant);
+                // Kong may have loaded the damaged files, so the plugin still needs a reload.
+                if was_damaged {
+                    record.tainted.insert(plugin.clone());
+                }
+            }),
+            // Network and disk problems may pass, so retry them. Wrong bytes are final.
+            Err(failure) if is_transient(&failure) => self.retry_later(plugin, grant, failure),
+            Err(failure) => self.fail(plugin, grant, failure),
+        }
+    }
+
+    pub(super) fn check_signature(
+        &self,
+        spec: Option<&NodeSpec>,
+        plugin: &PluginName,
+        digest: &Digest,
+    ) -> Result<(), Fault> {
+        spec.map_or(Ok(()), |spec| {
+            spec.signed.check(&self.signers, plugin, digest)
+        })
+    }
+
+    /// Deletes a release from the node, and schedules a retry if that fails.
+    async fn delete(
+        &mut self,
+        plugin: &PluginName,
+        placement: &Placement,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
+        let plugin_spec = spec.and_then(|spec| spec.plugins.get(plugin));
+        // A plugin that the spec does not name has no grant; its retries use the default.
+        let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
+        let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
+        if let Err(failure) = self.delete_files(plugin, placement, enabled, observed).await {
+            self.retry_later(plugin, grant, failure);
+        }
+    }
+
+    /// Deletes the files of one release. `enabled` is the release of the plugin that stays, if any.
+    async fn delete_files(
+        &mut self,
+        plugin: &PluginName,
+        placement: &Placement,
+        enabled: Option<&ReleaseRef>,
+        observed: &NodeObservation,
+    ) -> Result<(), Failure> {
+        // Delete the link directories that link to the files first, so that no dangling link
+        // remains.
+        self.delete_idle_link_dirs(observed).await?;
+        // Other plugins may `require` the modules in a shared LuaRocks tree. If no release stays to
+        // provide them, first test that Kong loads without them.
+        if enabled.is_none() && self.packages.removal_affects_shared_tree(plugin, placement) {
+            self.ensure_files_not_required(plugin, placement, observed)
+                .await?;
+        }
+        self.packages.remove(plugin, placement).await
+    }
+
+    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they
+    /// needed.
+    async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
+        self.gateway.maintain_servers().await;
+        self.packages
+            .delete_idle_link_dirs(&link_dirs_in_use(observed))
+    }
+
+    /// Records a final failure. Only a new grant lets the agent try again.
+    pub(super) fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
+        tracing::warn!(%plugin, %grant, %failure, "failed");
+        self.ledger.update("ledger.failed", |record| {
+            record.attempts.fail(plugin, grant, failure)
+        });
+    }
+
+    /// Records why the plugin has to wait, and schedules its next try.
+    pub(super) fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
+        tracing::info!(%plugin, %grant, %why, "waiting");
+        self.ledger.update("ledger.waits", |record| {
+            record
+                .attempts
+                .retry_later(plugin, grant, why, Timestamp::now())
+        });
+    }
+
+    pub(super) fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {
+        for (plugin, grant) in plugins {
+            self.retry_later(plugin, *grant, why.clone());
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Puts the files of a list of plugins where Kong can load them, right before the agent changes
+//! Kong.
+//!
+//! Kong loads the releases through a *link directory*, which has symbolic links to their files.
+//! Some releases are installed into a *shared tree*: a LuaRocks tree that others use too.
+//!
+//! `wanted` is the list after the change. The *proven* list is the last one that Kong was seen to
+//! run, and the target of a rollback. The agent's state file, the *ledger*, keeps it.
+
+use std::path::PathBuf;
+
+use kctl_agent_core::gateway::EnactError;
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, NodeSpec};
+
+use super::{Agent, is_transient};
+use crate::packages::LinkTargets;
+
+impl Agent {
+    /// Puts the files of `wanted` where Kong can load them. Returns it with its link directory.
+    pub(super) async fn place_files(
+        &mut self,
+        mut wanted: WantedPlugins,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) -> Result<WantedPlugins, EnactError> {
+        self.verify_releases(&wanted, spec, observed)
+            .map_err(EnactError::Refused)?;
+        match self.install_into_shared_trees(&wanted).await {
+            Ok(()) => {}
+            Err(failure) if is_transient(&failure) => return Err(EnactError::Waiting(failure)),
+            Err(failure) => return Err(EnactError::Refused(failure)),
+        }
+
+        // An interrupted attempt may have left the right link directory in kong.conf. Reuse it.
+        wanted.link_dir = match self.find_reusable_link_dir(&wanted, observed) {
+            Some(link_dir) => Some(link_dir),
+            None => self
+                .link(&wanted, LinkTargets::Placed)
+                .map_err(EnactError::Waiting)?,
+        };
+        Ok(wanted)
+    }
+
+    /// Checks the signatures and the files once more, right before they get onto Kong's Lua path.
+    fn verify_releases(
+        &self,
+        wanted: &WantedPlugins,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) -> Result<(), Failure> {
+        for (name, release) in &wanted.listed {
+            // A release that Kong already runs needs no new check of its signature.
+            let is_running = observed.proven.listed.get(name) == Some(release);
+            if !is_running {
+                self.check_signature(spec, name, &release.digest)?;
+            }
+            if !self.packages.verify(name, &release.placement()) {
+                let message = format!(
+                    "the files of {name} {} changed after they were placed",
+                    release.version
+                );
+                return Err(Failure::new(Code::FILES_CHANGED, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Installs the releases of `wanted` into their shared LuaRocks trees.
+    ///
+    /// A tree holds one release of a plugin, so an upgrade overwrites the files that a rollback
+    /// needs. The proven list therefore first gets links to the agent's own copies of these files.
+    async fn install_into_shared_trees(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let before = self.ledger.record().proven.clone();
+        if self.packages.replaces_loaded_files(wanted, &before) {
+            let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
+            self.ledger.update("ledger.kept", |record| {
+                record.proven.link_dir = link_dir_of_copies
+            });
+        }
+        let outcome = self.packages.deploy(wanted).await;
+        if outcome.is_err() {
+            self.restore_shared_trees(&before).await;
+        }
+        outcome
+    }
+
+    /// Installs the releases from `before` the change into the shared trees again.
+    pub(super) async fn restore_shared_trees(&self, before: &WantedPlugins) {
+        if let Err(failure) = self.packages.deploy(before).await {
+            tracing::warn!(
+                %failure,
+                "could not put the previous release back into a shared tree yet"
+            );
+        }
+    }
+
+    /// An existing link directory that links exactly what is wanted.
+    fn find_reusable_link_dir(
+        &self,
+        wanted: &WantedPlugins,
+        observed: &NodeObservation,
+    ) -> Option<PathBuf> {
+        // A plugin is *tainted* if Kong may have loaded damaged files of it through an existing
+        // directory. It needs a new one.
+        if wanted
+            .listed
+            .keys()
+            .any(|plugin| observed.tainted.contains(plugin))
+        {
+            return None;
+        }
+        // Others may have removed the proven one from kong.conf while Kong still runs it.
+        let candidates = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
+        candidates
+            .into_iter()
+            .flatten()
+            .find(|link_dir| self.packages.links_exactly(link_dir, wanted))
+            .cloned()
+    }
+
+    /// Creates a new link directory for `wanted`.
+    pub(super) fn link(
+        &mut self,
+        wanted: &WantedPlugins,
+        links: LinkTargets,
+    ) -> Result<Option<PathBuf>, Failure> {
+        self.packages
+            .create_link_dir(self.ledger.reserve_link_dir_number(), wanted, links)
+    }
+}

@@ -1,0 +1,182 @@
+//! Accompanies the gateway while it changes the running Kong: publishes each of its steps, and
+//! watches for a newer spec (the node's desired state) that reverts the change.
+//!
+//! `before` and `wanted` are the whole lists of plugins before and after the change. `plugins` are
+//! those that change, each with the leader's *grant* (permission) for it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kctl_agent_core::gateway::{EnactError, Intent};
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_agent_core::reconcile::{NodeObservation, purpose};
+use kctl_agent_core::status;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Grant, NodeSpec, StepWord};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::enact::spec_of;
+use super::{Agent, send_if_changed};
+use crate::traffic::Monitor;
+
+/// How long the final check of a change, its *proof*, may go on although the change was reverted.
+const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Follows the steps of one change.
+struct StepTracker<'a> {
+    /// It counts Kong's traffic by release, so it has to know which releases each reload loads.
+    monitor: &'a Monitor,
+    before: &'a WantedPlugins,
+    wanted: &'a WantedPlugins,
+    spec: Option<&'a NodeSpec>,
+    /// The change has failed, so the next reload loads `before`.
+    is_rolling_back: AtomicBool,
+    /// `None` until the proof begins.
+    proof_start: watch::Sender<Option<Instant>>,
+}
+
+impl StepTracker<'_> {
+    fn record(&self, step: StepWord) {
+        match step {
+            StepWord::RollingBack => self.is_rolling_back.store(true, Ordering::Relaxed),
+            StepWord::Reloading => self.announce_reload(),
+            StepWord::Proving => {
+                self.proof_start.send_replace(Some(Instant::now()));
+            }
+            _ => {}
+        }
+    }
+
+    fn announce_reload(&self) {
+        if self.is_rolling_back.load(Ordering::Relaxed) {
+            self.monitor.announce_reload(&self.before.listed, None);
+        } else {
+            self.monitor.announce_reload(&self.wanted.listed, self.spec);
+        }
+    }
+}
+
+impl Agent {
+    /// Lets the gateway change Kong, and publishes each of its steps.
+    ///
+    /// The last step, the *proof*, checks that Kong runs `wanted`. It can take long if the release
+    /// keeps Kong from answering. So once a newer spec reverts the change, the proof is cut short.
+    pub(super) async fn change_kong(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) -> Result<(), EnactError> {
+        let record = self.ledger.record();
+        let entities = self.entities.borrow().clone();
+        let names: Vec<PluginName> = plugins.keys().cloned().collect();
+
+        let steps = StepTracker {
+            monitor: &self.monitor,
+            before,
+            wanted,
+            spec,
+            is_rolling_back: AtomicBool::new(false),
+            proof_start: watch::Sender::new(None),
+        };
+        // The gateway calls this at the start of each step.
+        let progress = |step: StepWord| {
+            steps.record(step);
+            let mut status =
+                status::compose(spec, observed, &record.attempts, Some((&names, step)));
+            status.task = entities.clone();
+            self.monitor.add_to(&mut status);
+            send_if_changed(&self.status, status);
+        };
+
+        // This future runs beside the change, and can only ask the gateway to stop waiting. It
+        // never ends, because `select!` would then drop the change halfway.
+        let mut newer_specs = Vec::new();
+        let give_up_if_reverted = async {
+            if wait_for_revert(&mut self.specs, &mut newer_specs, record, plugins, wanted).await {
+                wait_for_grace_period(&steps.proof_start).await;
+                self.gateway.give_up_proof();
+            }
+            std::future::pending::<()>().await;
+        };
+        let intent = build_intent(plugins, spec);
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.gateway.enact(wanted, before, &intent, &progress) => outcome,
+            () = give_up_if_reverted => unreachable!(),
+        };
+
+        // These specs have left the queue, so the main loop would not see them.
+        for spec in newer_specs {
+            self.accept(spec);
+        }
+        outcome
+    }
+}
+
+/// Tells the gateway why the plugins change, and for which operations.
+fn build_intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
+    let operations = plugins
+        .keys()
+        .filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
+    Intent {
+        purpose: purpose(plugins, spec),
+        operations: operations.collect(),
+        secrets: spec.map(|spec| spec.secrets.clone()).unwrap_or_default(),
+    }
+}
+
+/// Moves specs from `queue` to `received` until one reverts the change of `plugins`. Returns false
+/// if the queue closes first.
+async fn wait_for_revert(
+    queue: &mut mpsc::Receiver<NodeSpec>,
+    received: &mut Vec<NodeSpec>,
+    record: &LedgerState,
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+) -> bool {
+    while let Some(spec) = queue.recv().await {
+        let is_reverted = reverts_change(&spec, record, plugins, wanted);
+        received.push(spec);
+        if is_reverted {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a newer, valid spec no longer wants the change of one of `plugins`.
+fn reverts_change(
+    newer_spec: &NodeSpec,
+    record: &LedgerState,
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+) -> bool {
+    let is_new_and_valid = record.admits(newer_spec) == Ok(true);
+    if !is_new_and_valid {
+        return false;
+    }
+    plugins.keys().any(|plugin| {
+        let plugin_spec = newer_spec.plugins.get(plugin);
+        plugin_spec.is_some_and(|spec| spec.enabled.as_ref() != wanted.listed.get(plugin))
+    })
+}
+
+/// Waits until the proof has begun and has lasted for [`PROOF_GRACE_PERIOD`].
+async fn wait_for_grace_period(proof_start: &watch::Sender<Option<Instant>>) {
+    let mut receiver = proof_start.subscribe();
+    // This cannot fail while the sender is borrowed.
+    let started_at = receiver
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|at| *at);
+    if let Some(started_at) = started_at {
+        tokio::time::sleep_until(started_at + PROOF_GRACE_PERIOD).await;
+    }
+}

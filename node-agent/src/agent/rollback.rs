@@ -1,0 +1,56 @@
+//! Continues a rollback that a failed change could not finish. The agent's main loop repeats this
+//! action until Kong runs the *proven* plugins again: those that it was last seen to run.
+
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_shared::spec::{Failure, NodeSpec, StepWord};
+
+use super::{Agent, IDLE_INTERVAL};
+
+impl Agent {
+    /// Continues a rollback. The agent may reload Kong only a limited number of times to repair it.
+    /// After that (`repairs_stopped`), it only checks whether a person has finished the rollback.
+    pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+        let before = self.ledger.record().proven.clone();
+        let ignore_progress = |_: StepWord| {};
+        let outcome = match observed.repairs_stopped {
+            Some(_) => self.gateway.prove_running(&before).await,
+            None => self.gateway.roll_back(&before, &ignore_progress).await,
+        };
+        self.ledger
+            .update_in_memory(|record| record.attempts.rollback_obstacle = outcome.clone().err());
+        let Err(why) = outcome else {
+            return self
+                .ledger
+                .update("ledger.put-back", |record| record.rollback_due = false);
+        };
+
+        if observed.repairs_stopped.is_none() {
+            tracing::warn!(failure = %why, "could not restore the previous configuration yet");
+        }
+        let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
+        if let Some(spec) = spec {
+            self.record_blocked_plugins(spec, observed, why);
+        }
+        tokio::time::sleep(IDLE_INTERVAL).await;
+    }
+
+    /// Records `why` the rollback is stuck for each plugin that waits for it: the plugins of the
+    /// failed reload, and those with a running operation.
+    fn record_blocked_plugins(
+        &mut self,
+        spec: &NodeSpec,
+        observed: &NodeObservation,
+        why: &Failure,
+    ) {
+        for (plugin, plugin_spec) in &spec.plugins {
+            let is_unproven = observed.kong.unproven.contains(plugin.as_str());
+            if is_unproven || !plugin_spec.operation.is_empty() {
+                self.ledger.update_in_memory(|record| {
+                    record
+                        .attempts
+                        .note_obstacle(plugin, plugin_spec.grant, why.clone())
+                });
+            }
+        }
+    }
+}

@@ -8,34 +8,29 @@
 //! [`Material`] is the stored form of certificate, key and trusted authorities. [`Keys`] is the
 //! same in memory, shared with all connections.
 
+mod renewal;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Network, Tcp, dialer};
-use kctl_net::tls::{Keys, Material, Token, fingerprint, join_token, new_key, request_certificate};
+use kctl_net::tls::{Keys, Material, Token, join_token, request_certificate};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1::RenewRequest;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
-use crate::leader;
-use crate::leader::TIMEOUTS;
 use crate::members::Members;
 
 /// The file for the certificate and its key, in the state directory.
 const FILE: &str = "certificates";
 /// How long a rejected agent tries its join token before it goes on with its certificate.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shortest time between two renewals because of age. To a clock that is days ahead, every new
-/// certificate looks old.
-const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The node's certificate and the authorities that it trusts. Clones share them.
 #[derive(Clone, Debug)]
@@ -142,28 +137,25 @@ impl Certificates {
             network,
         };
 
-        let token_required = match certificates.check_belongs_to_installation(config, nonce) {
-            Ok(()) => {
-                // The stored certificate is usable. Keep the token in case the cluster rejects it.
-                if let Ok(Some(token)) = read_join_token(config) {
-                    *certificates.unused_token.lock() = Some(credentials(token));
-                }
-                return Ok(certificates);
+        let Err(unusable_certificate) = certificates.check_belongs_to_installation(config, nonce) else {
+            // The stored certificate is usable. Keep the token in case the cluster rejects it.
+            if let Ok(Some(token)) = read_join_token(config) {
+                *certificates.unused_token.lock() = Some(credentials(token));
             }
-            Err(fault) => fault,
+            return Ok(certificates);
         };
 
         if let Some(token) = read_join_token(config)? {
-            tracing::info!(why = token_required.message, "using the join token");
+            tracing::info!(why = unusable_certificate.message, "using the join token");
             certificates.join(credentials(token)).await?;
             return Ok(certificates);
         }
 
         // With neither a usable certificate nor a token, the node can only work without TLS.
-        let uses_tls = certificates.keys.can_serve()
-            || config.control_plane.iter().any(|url| is_encrypted(url));
+        let has_former_certificate = certificates.keys.can_serve();
+        let uses_tls = has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url));
         if uses_tls {
-            return Err(token_required);
+            return Err(unusable_certificate);
         }
         Ok(certificates)
     }
@@ -296,111 +288,5 @@ impl Certificates {
             material.save(file)?;
         }
         self.keys.replace(material)
-    }
-
-    /// Reads the operator's files again. While they do not fit together, the former certificate
-    /// stays in use.
-    pub fn reread(&self) {
-        let Source::Operator(files) = &self.source else {
-            return;
-        };
-        let outcome = read_operator_files(files).and_then(|material| self.keys.replace(material));
-        self.keys.record_renewal(&outcome);
-        if let Err(fault) = outcome {
-            tracing::warn!(
-                %fault,
-                "cannot use the files in [tls]; keeping the present certificate"
-            );
-        }
-    }
-
-    /// Trusts the cluster's certificate authorities in `trusted`. Renews the certificate if it is
-    /// old, or if the newest authority did not issue it. `trusted` is empty until the leader has
-    /// sent the authorities.
-    ///
-    /// # Errors
-    /// Those of the request; the former certificate still counts.
-    pub async fn renew(
-        &self,
-        trusted: &str,
-        dialer: &Dialer,
-        member: &str,
-    ) -> Result<AfterRenewal, Fault> {
-        self.reread();
-        if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
-            return Ok(AfterRenewal::KeepSession);
-        }
-        let outcome = self.renew_if_due(trusted, dialer, member).await;
-        self.keys.record_renewal(&outcome);
-        outcome
-    }
-
-    async fn renew_if_due(
-        &self,
-        trusted: &str,
-        dialer: &Dialer,
-        member: &str,
-    ) -> Result<AfterRenewal, Fault> {
-        // Trust the new authorities first: the member may show a certificate of one already.
-        let former = self.keys.material();
-        if former.trusted != trusted {
-            self.save_and_use(Material {
-                trusted: trusted.to_owned(),
-                ..former
-            })?;
-        }
-
-        // `fingerprint` takes the last certificate, which is that of the newest authority.
-        let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let was_just_renewed = self
-            .last_renewal
-            .lock()
-            .is_some_and(|at| at.elapsed() <= MIN_RENEWAL_INTERVAL);
-        let is_old = self.keys.needs_renewal() && !was_just_renewed;
-        if changes_authority || is_old {
-            self.request_renewal(dialer, member).await?;
-        }
-        if changes_authority {
-            Ok(AfterRenewal::Reconnect)
-        } else {
-            Ok(AfterRenewal::KeepSession)
-        }
-    }
-
-    /// Renews a certificate that expired while the agent or the cluster was off. Members accept an
-    /// expired certificate for a renewal, but not for a session.
-    ///
-    /// # Errors
-    /// Those of the request: `CERTIFICATE_EXPIRED` if it is too late, `CERTIFICATE_REVOKED`.
-    pub async fn renew_expired(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
-        if self.keys.expired_at().is_some() && matches!(self.source, Source::Cluster(_)) {
-            self.request_renewal(dialer, member).await?;
-        }
-        Ok(())
-    }
-
-    async fn request_renewal(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
-        let former = self.keys.material();
-        let (key, request) = new_key()?;
-        let mut client = AuthServiceClient::new(dialer.connect(member, TIMEOUTS).await?);
-        let response = client
-            .renew(RenewRequest {
-                request,
-                node: self.node.to_string(),
-            })
-            .await;
-        let answer = response.map_err(leader::fault)?.into_inner();
-        // Always use TLS from now on: the members of a cluster that was encrypted later still have
-        // addresses with http://.
-        self.save_and_use(Material {
-            chain: answer.chain,
-            key,
-            trusted: answer.trusted,
-            always: true,
-            ..former
-        })?;
-        *self.last_renewal.lock() = Some(Instant::now());
-        tracing::info!("renewed this node's certificate");
-        Ok(())
     }
 }

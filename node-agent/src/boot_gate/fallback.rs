@@ -26,7 +26,8 @@ use crate::packages::build_go_artifact;
 #[derive(Clone, Debug, Default)]
 pub struct Fallback {
     pub releases: BTreeMap<PluginName, ReleaseRef>,
-    /// Only the signatures. The group's keys are unknown without a member.
+    /// The signatures of the releases. It lacks the keys that the group trusts, which only a member
+    /// knows.
     pub signed: SignaturePolicy,
     artifacts: BTreeMap<Digest, Artifact>,
 }
@@ -51,11 +52,8 @@ impl Fallback {
             )
             .hint("write it again: kctl plugin export --installed --to DIR")
         };
-        let text = fs::read(dir.join(MANIFEST)).map_err(|error| error.to_string());
-        let manifest =
-            text.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
-        let manifest: Manifest =
-            manifest.map_err(|why| unusable(Code::CONFIG_INVALID, format!("{MANIFEST}: {why}")))?;
+        let manifest = read_manifest(dir)
+            .map_err(|why| unusable(Code::CONFIG_INVALID, format!("{MANIFEST}: {why}")))?;
 
         let mut fallback = Self::default();
         for (plugin, exported) in manifest.plugins {
@@ -70,6 +68,11 @@ impl Fallback {
         }
         Ok(fallback)
     }
+}
+
+fn read_manifest(dir: &Path) -> Result<Manifest, String> {
+    let text = fs::read(dir.join(MANIFEST)).map_err(|error| error.to_string())?;
+    serde_json::from_slice(&text).map_err(|error| error.to_string())
 }
 
 /// Rebuilds the artifact of an exported release from its files, and checks its digest.

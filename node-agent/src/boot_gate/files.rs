@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use kctl_agent_core::wanted::WantedPlugins;
+use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -22,6 +23,7 @@ use crate::packages::Packages;
 /// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts
 /// together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+const NO_ANSWER: &str = "no member answers";
 
 /// What the boot gate needs to fetch releases.
 pub(super) struct Files<'a> {
@@ -37,9 +39,11 @@ pub(super) struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Provides every release of `wanted`. Where the options allow it, a plugin whose release is
-    /// unavailable keeps its `former` one if those files are intact, and otherwise leaves `wanted`.
-    /// Returns the unavailable releases, as `NAME VERSION`.
+    /// Makes sure that the node has the files of every release in `wanted`.
+    ///
+    /// With `run --best-effort`, an unavailable release is no error. It is replaced in `wanted` by
+    /// the `former` one if those files are intact, and is otherwise removed. Returns the
+    /// unavailable releases, as `NAME VERSION`.
     pub(super) async fn provide(
         &self,
         wanted: &mut WantedPlugins,
@@ -83,28 +87,34 @@ impl Files<'_> {
             return Ok(());
         }
 
-        let mut why = "no member answers".to_owned();
-        if let Some(signed) = self.signed {
-            signed.check(&self.config.signed_by, plugin, &release.digest)?;
-            for source in self.sources {
-                let deadline = shared_deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
-                let staging_dir = self.packages.staging_dir();
-                let fetch = source.fetch(&release.digest, &staging_dir);
-                match tokio::time::timeout_at(deadline, fetch).await {
-                    Ok(Ok(bytes)) => {
-                        let staged = self
-                            .packages
-                            .stage(plugin, release, bytes, self.lua_path)
-                            .await;
-                        return staged.map_err(super::to_fault);
-                    }
-                    Ok(Err(fault)) => why = fault.to_string(),
-                    Err(_) => why = format!("no answer within {FETCH_TIMEOUT:?}"),
-                }
+        let Some(signed) = self.signed else {
+            return Err(self.explain_unavailable(plugin, release, NO_ANSWER));
+        };
+        signed.check(&self.config.signed_by, plugin, &release.digest)?;
+        let artifact = self
+            .download(release, shared_deadline)
+            .await
+            .map_err(|why| self.explain_unavailable(plugin, release, &why))?;
+        self.packages
+            .stage(plugin, release, artifact, self.lua_path)
+            .await
+            .map_err(super::to_fault)
+    }
+
+    /// Asks one source after the other for the artifact. The error is that of the last source.
+    async fn download(&self, release: &ReleaseRef, shared_deadline: Option<Instant>) -> Result<Blob, String> {
+        let mut last_error = NO_ANSWER.to_owned();
+        for source in self.sources {
+            let deadline = shared_deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
+            let staging_dir = self.packages.staging_dir();
+            let fetch = source.fetch(&release.digest, &staging_dir);
+            match tokio::time::timeout_at(deadline, fetch).await {
+                Ok(Ok(artifact)) => return Ok(artifact),
+                Ok(Err(fault)) => last_error = fault.to_string(),
+                Err(_elapsed) => last_error = format!("no answer within {FETCH_TIMEOUT:?}"),
             }
         }
-
-        Err(self.explain_unavailable(plugin, release, &why))
+        Err(last_error)
     }
 
     /// The error for a release that no source has sent. `why` is the last source's failure.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use kctl_agent_core::gateway::Runtime as _;
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_net::network::Tcp;
+use kctl_net::network::{Dialer, Tcp};
 use kctl_net::tls::Material;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -22,12 +22,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::unregistered;
+use super::unregistered::{self, BootSource};
 use crate::artifact_source::ArtifactSource;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::leader::CurrentMember;
 use crate::ledger::Ledger;
+use crate::members::Members;
 use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
 
@@ -69,6 +70,14 @@ pub(super) enum NoSpecReason {
 }
 
 impl NoSpecReason {
+    fn from_failed_request(fault: Fault) -> Self {
+        if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE {
+            Self::Unavailable(fault)
+        } else {
+            Self::Rejected(fault)
+        }
+    }
+
     /// Whether the members are out of reach. Any other reason needs a person.
     pub fn is_outage(&self) -> bool {
         matches!(self, Self::Silence(_) | Self::Unavailable(_))
@@ -118,26 +127,13 @@ async fn look_up_for_ephemeral_node(
         Err(fault) => return SpecLookup::failed(NoSpecReason::CannotAsk(fault)),
     };
 
-    // A node with an earlier spec asks only once, because Kong can start with that spec.
-    let retry_time = if ledger.record().spec.is_some() {
-        Duration::ZERO
-    } else {
-        wait
-    };
-    let deadline = Instant::now() + retry_time;
-    let answer = unregistered::request_spec(&mut unregistered_sources, deadline).await;
-    let no_spec_reason = match answer {
-        Ok(spec) => ledger.accept(spec).err().map(NoSpecReason::BadSpec),
-        Err(fault)
-            if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE =>
-        {
-            return SpecLookup::failed(NoSpecReason::Unavailable(fault));
-        }
-        Err(fault) => Some(NoSpecReason::Rejected(fault)),
-    };
-
+    let outcome = ask_unregistered(&mut unregistered_sources, wait, ledger).await;
+    if let Err(outage @ NoSpecReason::Unavailable(_)) = outcome {
+        // With no member in reach, registering would fail too.
+        return SpecLookup::failed(outage);
+    }
     let mut lookup = SpecLookup {
-        no_spec_reason,
+        no_spec_reason: outcome.err(),
         sources: Vec::new(),
     };
 
@@ -158,6 +154,25 @@ async fn look_up_for_ephemeral_node(
         lookup.sources.push(Box::new(source));
     }
     lookup
+}
+
+/// Asks the members for the spec without registering, and stores it in the ledger.
+async fn ask_unregistered(
+    sources: &mut [BootSource],
+    wait: Duration,
+    ledger: &mut Ledger,
+) -> Result<(), NoSpecReason> {
+    // A node with an earlier spec asks only once, because Kong can start with that spec.
+    let retry_time = if ledger.record().spec.is_some() {
+        Duration::ZERO
+    } else {
+        wait
+    };
+    let spec = unregistered::request_spec(sources, Instant::now() + retry_time)
+        .await
+        .map_err(NoSpecReason::from_failed_request)?;
+    ledger.accept(spec).map_err(NoSpecReason::BadSpec)?;
+    Ok(())
 }
 
 /// Registers the node and records its spec, and changes nothing about Kong. From then on the boot
@@ -194,8 +209,8 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
         .await;
         match outcome {
             Ok(()) => return Ok(()),
-            // Count a new start before the retry. A second session under the same start number
-            // would look to the leader like that of a cloned machine.
+            // The ledger numbers the agent's starts, and the retry has to count as a new one. The
+            // leader would take a second session under the same number for a cloned machine.
             Err(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
                 ledger = ledger.start(&config.node)
             }
@@ -258,22 +273,9 @@ async fn receive_spec(
     let (dialer, members) = certificates
         .dialer_and_members(config)
         .map_err(NoSpecReason::CannotAsk)?;
-    let (current, session_member) =
-        watch::channel(CurrentMember::configured(&members.configured(0)));
-
-    // Downloads try the member that the session ends up with first, and then every member.
-    sources.push(Box::new(Downloads {
-        current: session_member,
-        dialer: dialer.clone(),
-    }));
-    for url in members.all() {
-        // Without a sender, this channel always names the same member.
-        let (_, fixed_member) = watch::channel(CurrentMember::configured(&url));
-        sources.push(Box::new(Downloads {
-            current: fixed_member,
-            dialer: dialer.clone(),
-        }));
-    }
+    let first_member = CurrentMember::configured(&members.configured(0));
+    let (current, session_member) = watch::channel(first_member);
+    add_download_sources(sources, session_member, &members, &dialer);
 
     // The unused ends of these channels stand in for the agent's loop, which does not run here.
     let (rejection, last_rejection) = watch::channel(None);
@@ -314,5 +316,26 @@ async fn receive_spec(
     match rejection {
         Some(fault) => Err(NoSpecReason::Rejected(fault)),
         None => Err(NoSpecReason::Silence(wait)),
+    }
+}
+
+/// Adds the member that the session ends up with, and then every member.
+fn add_download_sources(
+    sources: &mut Vec<Box<dyn ArtifactSource>>,
+    session_member: watch::Receiver<CurrentMember>,
+    members: &Members,
+    dialer: &Dialer,
+) {
+    sources.push(Box::new(Downloads {
+        current: session_member,
+        dialer: dialer.clone(),
+    }));
+    for url in members.all() {
+        // Without a sender, this channel always names the same member.
+        let (_, fixed_member) = watch::channel(CurrentMember::configured(&url));
+        sources.push(Box::new(Downloads {
+            current: fixed_member,
+            dialer: dialer.clone(),
+        }));
     }
 }

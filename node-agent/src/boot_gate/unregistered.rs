@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
-use kctl_net::tls::Material;
+use kctl_net::tls::{Material, Token};
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::digest::Digest;
@@ -52,36 +52,7 @@ struct SpecAnswer {
 
 /// Prepares a request, with the node's credentials, for each member that the node knows.
 pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
-    let stored = Certificates::load(config)?;
-    let has_own_certificate = stored
-        .keys()
-        .holder()
-        .is_some_and(|holder| holder.is_valid_for_nonce(&identity.nonce));
-    let token = certificates::read_join_token(config)?;
-
-    // Without a usable certificate, the node verifies the members by the fingerprint (the *pin*)
-    // that the token contains.
-    let certificates = match &token {
-        Some(token) if !has_own_certificate || stored.keys().expired_at().is_some() => {
-            let pins = token.pin().into_iter().collect();
-            let members = token.members.clone();
-            let material = Material {
-                pins,
-                members,
-                // Use TLS even for addresses with `http://`.
-                always: true,
-                ..Material::default()
-            };
-            Certificates::from_material(config.node.clone(), material)?
-        }
-        _ => stored,
-    };
-    // The token must not travel in the clear.
-    let is_encrypted = certificates.keys().material().always;
-    let token = match token {
-        Some(token) if is_encrypted => token.to_string(),
-        _ => String::new(),
-    };
+    let Credentials { certificates, token } = choose_credentials(config, identity)?;
     let (dialer, members) = certificates.dialer_and_members(config)?;
 
     let no_spec_yet = None;
@@ -100,6 +71,58 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
         request: request.clone(),
     };
     Ok(members.all().into_iter().map(source).collect())
+}
+
+/// How the node and the members authenticate each other.
+struct Credentials {
+    certificates: Certificates,
+    /// The join token to send; empty to send none.
+    token: String,
+}
+
+fn choose_credentials(config: &Config, identity: &Identity) -> Result<Credentials, Fault> {
+    let stored = Certificates::load(config)?;
+    let Some(token) = certificates::read_join_token(config)? else {
+        return Ok(Credentials {
+            certificates: stored,
+            token: String::new(),
+        });
+    };
+    let certificates = if is_usable(&stored, identity) {
+        stored
+    } else {
+        trust_members_by_token(config, &token)?
+    };
+    // The token must not travel in the clear.
+    let always_uses_tls = certificates.keys().material().always;
+    let token = if always_uses_tls {
+        token.to_string()
+    } else {
+        String::new()
+    };
+    Ok(Credentials { certificates, token })
+}
+
+/// Whether there is a certificate that belongs to this installation of the agent, and is unexpired.
+fn is_usable(stored: &Certificates, identity: &Identity) -> bool {
+    let keys = stored.keys();
+    let Some(holder) = keys.holder() else {
+        return false;
+    };
+    holder.is_valid_for_nonce(&identity.nonce) && keys.expired_at().is_none()
+}
+
+/// Sets up TLS without a certificate of the node. It verifies the members by the fingerprint (the
+/// *pin*) that the token contains.
+fn trust_members_by_token(config: &Config, token: &Token) -> Result<Certificates, Fault> {
+    let material = Material {
+        pins: token.pin().into_iter().collect(),
+        members: token.members.clone(),
+        // Use TLS even for addresses with `http://`.
+        always: true,
+        ..Material::default()
+    };
+    Certificates::from_material(config.node.clone(), material)
 }
 
 /// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to

@@ -1,0 +1,85 @@
+//! Decides whether Kong may start while an agent runs on the node.
+//!
+//! The *boot gate*, the command that runs before Kong's start, must then leave the node to the
+//! agent. It only compares kong.conf and the plugin files with the desired state (the *spec*) in
+//! the agent's state file (the *ledger*).
+
+use std::path::Path;
+
+use kctl_agent_core::boot_plan;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_adapter::{Kong, Limits};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use super::{DECOMMISSIONED_MESSAGE, Obstacle, is_decommissioned, to_fault};
+use crate::config::Config;
+use crate::ledger::Ledger;
+use crate::packages::Packages;
+
+/// Checks that everything is in place for Kong. Returns a sentence for the user.
+pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
+    let record = Ledger::peek(&config.state_dir)?;
+    if is_decommissioned(&record) {
+        return Ok(DECOMMISSIONED_MESSAGE.into());
+    }
+
+    let Some(spec) = record.spec.clone() else {
+        return Err(not_ready("the agent has no spec yet"));
+    };
+
+    let kong = Kong::without_cleanup(config.kong()?, Limits::default());
+    let (names, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
+    let plan = boot_plan::plan(&spec, &record, &names);
+    let packages = Packages::read_only(&config.lua_dir);
+
+    for (plugin, release) in &plan.wanted.listed {
+        if !names.iter().any(|name| name == plugin.as_str()) {
+            return Err(not_ready(&format!("kong.conf does not list {plugin}")));
+        }
+        if !packages.verify(plugin, &release.placement()) {
+            return Err(not_ready(&format!(
+                "the files of {plugin} {} differ from the release",
+                release.version
+            )));
+        }
+    }
+
+    if !has_right_links(config, &packages, link_dir.as_deref(), &plan.wanted) {
+        return Err(not_ready(
+            "kong.conf refers to another generation directory",
+        ));
+    }
+    Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
+}
+
+/// Whether `link_dir`, from which kong.conf loads kctl's plugins, links exactly the wanted
+/// releases.
+fn has_right_links(
+    config: &Config,
+    packages: &Packages,
+    link_dir: Option<&Path>,
+    wanted: &WantedPlugins,
+) -> bool {
+    let needs_no_links = wanted.listed.is_empty();
+    let Some(link_dir) = link_dir else {
+        return needs_no_links;
+    };
+    let is_linked = packages.links_exactly(link_dir, wanted);
+    // While the agent moves its files to a new `lua_dir`, kong.conf may still name the former one.
+    let is_linked_in_former_dir = match &config.former_lua_dir {
+        Some(former) => Packages::read_only(former).links_exactly(link_dir, wanted),
+        None => false,
+    };
+    needs_no_links || is_linked || is_linked_in_former_dir
+}
+
+/// The obstacle for a node that the gate cannot prepare because an agent runs.
+fn not_ready(why: &str) -> Obstacle {
+    let message = format!(
+        "Kong is not ready to start: {why}. A running agent manages this node, so nothing was \
+         changed"
+    );
+    let hint = "stop the agent, run this, then start Kong and the agent";
+    Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING, message).hint(hint))
+}

@@ -1,0 +1,258 @@
+//! Installs the node's plugins while Kong is down, after the node has asked for its *spec*, the
+//! desired state.
+//!
+//! The *ledger*, the agent's state file, has the new spec or else the last known one. Without any,
+//! a container may start from its *fallback*, a directory of exported plugins.
+
+use kctl_agent_core::boot_plan;
+use kctl_agent_core::gateway::KongObservation;
+use kctl_agent_core::ledger_state::LedgerState;
+use kctl_agent_core::wanted::WantedPlugins;
+use kctl_kong_adapter::Kong;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{NodeSpec, SignaturePolicy};
+
+use super::fallback::Fallback;
+use super::files::Files;
+use super::load_test::link_and_test;
+use super::spec_lookup::{NoSpecReason, SpecLookup};
+use super::{BootGateOptions, BootOutcome, NextStep, Obstacle, format_releases, to_fault};
+use crate::config::Config;
+use crate::ledger::Ledger;
+use crate::packages::Packages;
+
+/// What decides which plugins Kong starts with.
+#[derive(Clone, Copy)]
+enum Basis<'a> {
+    Spec(&'a NodeSpec),
+    Fallback(&'a Fallback),
+    /// There is neither, and `--best-effort` takes the releases of the last start.
+    LastStart,
+}
+
+impl<'a> Basis<'a> {
+    fn choose(spec: Option<&'a NodeSpec>, fallback: Option<&'a Fallback>) -> Self {
+        match (spec, fallback) {
+            (Some(spec), _) => Self::Spec(spec),
+            (None, Some(fallback)) => Self::Fallback(fallback),
+            (None, None) => Self::LastStart,
+        }
+    }
+
+    fn signatures(self) -> Option<&'a SignaturePolicy> {
+        match self {
+            Self::Spec(spec) => Some(&spec.signed),
+            Self::Fallback(fallback) => Some(&fallback.signed),
+            Self::LastStart => None,
+        }
+    }
+}
+
+/// Chooses the releases, places and tests their files, and writes kong.conf.
+pub(super) async fn install_plugins(
+    config: &Config,
+    options: &BootGateOptions,
+    kong: &Kong,
+    observed: KongObservation,
+    ledger: &mut Ledger,
+    lookup: SpecLookup,
+) -> Result<BootOutcome, Obstacle> {
+    let SpecLookup {
+        no_spec_reason,
+        mut sources,
+    } = lookup;
+    let record = ledger.record();
+    let spec =
+        choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
+
+    let basis = Basis::choose(spec.as_ref(), options.fallback.as_ref());
+    // Even with a spec, a release that the fallback has needs no download.
+    if let Some(fallback) = &options.fallback {
+        sources.insert(0, Box::new(fallback.clone()));
+    }
+
+    let mut wanted = choose_plugins(options, spec.as_ref(), record, &observed)?;
+    let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
+
+    let packages = Packages::from_config(config)?;
+    let files = Files {
+        config,
+        options,
+        sources: &sources,
+        packages: &packages,
+        signed: basis.signatures(),
+        lua_path: observed.lua_path.as_deref(),
+    };
+    let missing_releases = place_files(&files, &mut wanted, &record.proven)
+        .await
+        .map_err(Obstacle::from_file_fault)?;
+
+    let load_test = link_and_test(
+        kong,
+        &packages,
+        ledger,
+        &mut wanted,
+        observed.conf_link_dir,
+        options.next_step,
+    )
+    .await?;
+
+    record_ownership(ledger, managed_names, basis);
+    let has_conf_changed = match kong.configure_next_start(&wanted).await {
+        Ok(has_conf_changed) => has_conf_changed,
+        // Kong has started in the meantime.
+        Err(failure) if failure.code == Code::KONG_RUNNING => {
+            return Ok(BootOutcome::unchanged(failure.message));
+        }
+        Err(failure) => return Err(failure.into()),
+    };
+    record_next_start(ledger, &wanted, basis, config);
+
+    Ok(BootOutcome {
+        sentence: describe_outcome(
+            &wanted,
+            no_spec_reason.as_ref(),
+            spec.as_ref(),
+            &missing_releases,
+            has_conf_changed,
+        ),
+        is_incomplete: no_spec_reason.is_some() || !missing_releases.is_empty(),
+        is_fallback: matches!(basis, Basis::Fallback(_)),
+        untested: load_test.into_warning(),
+        plugins: wanted,
+    })
+}
+
+/// The current or the last known spec; `None` if Kong may start without one. `no_spec_reason` is
+/// set if the control plane has not sent a current one.
+fn choose_spec(
+    config: &Config,
+    options: &BootGateOptions,
+    record: &LedgerState,
+    no_spec_reason: Option<&NoSpecReason>,
+) -> Result<Option<NodeSpec>, Fault> {
+    if let Some(spec) = &record.spec {
+        if let Some(no_spec_reason) = no_spec_reason {
+            tracing::warn!(
+                hint = no_spec_reason.hint(),
+                "{no_spec_reason}; using the last known spec"
+            );
+        }
+        return Ok(Some(spec.clone()));
+    }
+
+    let no_spec_reason = no_spec_reason
+        .cloned()
+        .unwrap_or(NoSpecReason::Silence(options.wait));
+    let fault = Fault::new(
+        Code::NO_SPEC,
+        format!(
+            "{no_spec_reason}, and node {} has no earlier spec",
+            config.node
+        ),
+    );
+    let falls_back = options.fallback.is_some() && no_spec_reason.is_outage();
+    let may_start_without_spec = options.may_start_incomplete() || falls_back;
+    if !may_start_without_spec {
+        return Err(fault.hint(format!(
+            "{}; {}",
+            no_spec_reason.hint(),
+            options.override_hint()
+        )));
+    }
+    tracing::warn!(hint = no_spec_reason.hint(), "{fault}");
+    Ok(None)
+}
+
+/// Decides which releases Kong should start with, and logs where they differ from the spec.
+fn choose_plugins(
+    options: &BootGateOptions,
+    spec: Option<&NodeSpec>,
+    record: &LedgerState,
+    observed: &KongObservation,
+) -> Result<WantedPlugins, Obstacle> {
+    let conf_plugins = match (&observed.conf_plugins, &observed.trouble) {
+        (Some(names), _) => names.clone(),
+        (None, Some(trouble)) => return Err(trouble.clone().into()),
+        (None, None) => Vec::new(),
+    };
+    let plan = match (spec, options.next_step) {
+        (Some(spec), NextStep::Exits) => boot_plan::plan(spec, record, &conf_plugins),
+        (Some(spec), NextStep::StartsKong) => boot_plan::for_container(spec, record),
+        (None, _) => {
+            let releases = options.fallback.as_ref().map(|fallback| &fallback.releases);
+            boot_plan::without_spec(record, releases, options.best_effort)
+        }
+    };
+    for note in &plan.notes {
+        tracing::warn!("{note}");
+    }
+    Ok(plan.wanted)
+}
+
+/// Fetches and installs the files of `wanted`. Returns the unavailable releases that
+/// `--best-effort` has dropped from `wanted`, or replaced with the `former` ones.
+async fn place_files(
+    files: &Files<'_>,
+    wanted: &mut WantedPlugins,
+    former: &WantedPlugins,
+) -> Result<Vec<String>, Fault> {
+    let missing_releases = files.provide(wanted, former).await?;
+    files.packages.deploy(wanted).await.map_err(to_fault)?;
+    Ok(missing_releases)
+}
+
+/// Records the plugins as kctl's. This must precede the write of kong.conf, because the agent takes
+/// any unrecorded name in that file for the user's, and leaves it alone.
+fn record_ownership(ledger: &mut Ledger, names: Vec<PluginName>, basis: Basis<'_>) {
+    ledger.update("ledger.managed", |record| {
+        record.managed.extend(names);
+        // This flag makes the agent add the plugins of its first spec to `managed` too.
+        record.takes_over = !matches!(basis, Basis::Spec(_));
+        record.fallback = match basis {
+            Basis::Fallback(fallback) => Some(fallback.releases.clone()),
+            Basis::Spec(_) | Basis::LastStart => None,
+        };
+    });
+}
+
+/// Records what kong.conf lists now, so that the agent expects these plugins after Kong's start.
+fn record_next_start(ledger: &mut Ledger, wanted: &WantedPlugins, basis: Basis<'_>, config: &Config) {
+    ledger.update("ledger.arranged", |record| match basis {
+        Basis::Spec(spec) => boot_plan::record_arranged(record, spec, wanted, config.ephemeral),
+        Basis::Fallback(_) | Basis::LastStart => record.proven = wanted.clone(),
+    });
+}
+
+/// Builds [`BootOutcome::sentence`].
+fn describe_outcome(
+    wanted: &WantedPlugins,
+    no_spec_reason: Option<&NoSpecReason>,
+    spec: Option<&NodeSpec>,
+    missing_releases: &[String],
+    has_conf_changed: bool,
+) -> String {
+    let names = format_releases(&wanted.listed);
+    let source = match (spec.map(|spec| spec.generation), no_spec_reason) {
+        (None, _) => "without a spec".to_owned(),
+        (Some(generation), None) => {
+            format!("as the control plane requires (generation {generation})")
+        }
+        (Some(generation), Some(no_spec_reason)) => {
+            format!("from the last known spec (generation {generation}), because {no_spec_reason}")
+        }
+    };
+    let missing_note = if missing_releases.is_empty() {
+        String::new()
+    } else {
+        format!("; it lacks {}", missing_releases.join(", "))
+    };
+    let conf_note = if has_conf_changed {
+        "kong.conf was updated"
+    } else {
+        "kong.conf was up to date"
+    };
+    format!("{names}, {source}{missing_note}; {conf_note}")
+}

@@ -93,7 +93,10 @@ impl AgentProcess {
 
     /// Starts the agent unless it runs or pauses.
     pub fn keep_running(&mut self) {
-        if !matches!(self.state, State::Due(at) if at <= Instant::now()) {
+        let State::Due(start_at) = self.state else {
+            return;
+        };
+        if Instant::now() < start_at {
             return;
         }
         match self.command.spawn().map(|child| Pid::from_child(&child)) {

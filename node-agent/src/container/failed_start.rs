@@ -83,7 +83,12 @@ struct Culprit {
     message: String,
 }
 
-/// Finds the plugin that sets the nginx directive which `message` is about.
+/// Finds the plugin that sets the nginx directive which `message` is about, such as:
+///
+/// ```text
+/// unknown directive "lua_shared_dict" in nginx.conf:7
+/// "lua_shared_dict" directive is not allowed here
+/// ```
 fn find_directive_owner(message: &str, plugins: &WantedPlugins) -> Option<String> {
     // nginx quotes the name either before or after the word "directive".
     let (before, after) = message.split_once(" directive ")?;
@@ -91,12 +96,15 @@ fn find_directive_owner(message: &str, plugins: &WantedPlugins) -> Option<String
         .into_iter()
         .filter_map(first_quoted)
         .collect();
-    let (plugin, _) = plugins.listed.iter().find(|(_, release)| {
-        release
-            .applied_nginx_settings()
-            .any(|setting| directives.iter().any(|name| setting.key.ends_with(name)))
-    })?;
-    Some(plugin.to_string())
+    for (plugin, release) in &plugins.listed {
+        for setting in release.applied_nginx_settings() {
+            // Kong's key ends with the directive, as in `nginx_http_lua_shared_dict`.
+            if directives.iter().any(|name| setting.key.ends_with(name)) {
+                return Some(plugin.to_string());
+            }
+        }
+    }
+    None
 }
 
 /// The first text in double quotes.

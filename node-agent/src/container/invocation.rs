@@ -69,18 +69,22 @@ impl Invocation {
     pub fn is_node(&self, kong: &KongSettings) -> bool {
         match self.verb {
             Verb::DockerStart => true,
-            Verb::Start => {
-                // `get` reads a `KONG_…` variable or else kong.conf; `variable` only the former.
-                let daemon = kong
-                    .get("nginx_main_daemon")
-                    .or_else(|| kong.variable("nginx_daemon"))
-                    // The entrypoint sets that variable if it is empty.
-                    .or_else(|| self.has_entrypoint.then(|| "off".to_owned()))
-                    .or_else(|| kong.get("nginx_daemon"));
-                daemon.is_some_and(|daemon| daemon == "off")
-            }
+            Verb::Start => self.find_daemon_setting(kong).as_deref() == Some("off"),
             Verb::Other => false,
         }
+    }
+
+    /// The value of nginx's `daemon` directive under `kong start`, from the source that wins.
+    fn find_daemon_setting(&self, kong: &KongSettings) -> Option<String> {
+        // `get` reads a `KONG_…` variable or else kong.conf; `variable` reads only the variable.
+        if let Some(value) = kong.get("nginx_main_daemon") {
+            return Some(value);
+        }
+        // The entrypoint sets a missing `KONG_NGINX_DAEMON` to `off`, which overrides kong.conf.
+        if self.has_entrypoint && kong.variable("nginx_daemon").is_none() {
+            return Some("off".to_owned());
+        }
+        kong.get("nginx_daemon")
     }
 
     /// The prefix that Kong will use: from its option, else from its settings, else the default.
@@ -99,7 +103,7 @@ impl Invocation {
 
 /// Finds the index of Kong's executable in the command line.
 fn find_kong(words: &[OsString]) -> Option<usize> {
-    // Prefer a `kong` that starts. An earlier one may be the user for `su-exec` or `gosu`.
+    // Prefer a `kong` that a start verb follows: in `su-exec kong kong start`, the first is a user.
     words
         .windows(2)
         .position(|pair| is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start"))

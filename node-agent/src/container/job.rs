@@ -16,7 +16,7 @@ use kctl_kong::process::supervised::Stream;
 use kctl_kong::process::{self, start_environment};
 use kctl_kong_adapter::{Kong, Limits, LoadVerdict};
 use kctl_shared::fault::Fault;
-use rustix::process::{Signal, WaitOptions};
+use rustix::process::{Pid, Signal, WaitOptions};
 
 use super::directory::Directory;
 use super::failed_start::Stderr;
@@ -41,9 +41,8 @@ pub async fn run(
 ) -> Result<i32, Fault> {
     let (job, output_threads) = supervisor::spawn(command, directory, &[Stream::Error])?;
     let stderr_copy = &directory.copy_of(Stream::Error);
-    let mut error_count = 0;
-    let mut first_error_at = None;
-    let code = 'running: loop {
+    let mut errors = PluginErrors::default();
+    let code = loop {
         // Both arms are cancel-safe.
         tokio::select! {
             signal = signals.next() => if signal != Signal::CHILD {
@@ -51,20 +50,11 @@ pub async fn run(
             },
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        // Reap every child that has ended, including adopted orphans.
-        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
-            if pid == job {
-                break 'running supervisor::exit_code(status);
-            }
+        if let Some(code) = reap_children(job) {
+            break code;
         }
 
-        // New errors about plugins, long after the first ones, show that the job retries.
-        let previous_count = error_count;
-        error_count = Stderr::read(stderr_copy).count_plugin_errors();
-        if error_count <= previous_count {
-            continue;
-        }
-        if first_error_at.get_or_insert_with(Instant::now).elapsed() > ATTEMPT_DURATION {
+        if errors.detect_retry(&Stderr::read(stderr_copy)) {
             tracing::warn!(
                 "ending the command, because it retries a Kong that lacks a plugin or cannot \
                  load one"
@@ -75,6 +65,37 @@ pub async fn run(
 
     output::flush(&output_threads).await;
     Ok(code)
+}
+
+/// Reaps the children that have ended, including adopted orphans. Returns the exit code of `job` if
+/// it is one of them.
+fn reap_children(job: Pid) -> Option<i32> {
+    while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+        if pid == job {
+            return Some(supervisor::exit_code(status));
+        }
+    }
+    None
+}
+
+/// The errors about plugins that the job has printed so far.
+#[derive(Default)]
+struct PluginErrors {
+    count: usize,
+    first_seen_at: Option<Instant>,
+}
+
+impl PluginErrors {
+    /// Counts the errors again. New ones, long after the first, show that the job retries.
+    fn detect_retry(&mut self, stderr: &Stderr) -> bool {
+        let previous_count = self.count;
+        self.count = stderr.count_plugin_errors();
+        if self.count <= previous_count {
+            return false;
+        }
+        let first_seen_at = self.first_seen_at.get_or_insert_with(Instant::now);
+        first_seen_at.elapsed() > ATTEMPT_DURATION
+    }
 }
 
 /// Whether Kong fails to load these plugins, with an error that names a plugin. If the container

@@ -41,11 +41,13 @@ impl KongSettings {
     /// # Errors
     /// `CONF_MISSING`, `CONF_UNREADABLE`, `CONFIG_INVALID`, and those of [`Self::new`].
     pub fn read(conf: Option<PathBuf>, variables: &Variables) -> Result<Self, Fault> {
-        let conf = conf.or_else(|| Some(locate::conf()).filter(|usual| usual.exists()));
-        let text = conf.as_deref().map(read).transpose()?.unwrap_or_default();
+        let text = match conf.or_else(find_default_conf) {
+            Some(path) => read(&path)?,
+            None => Vec::new(),
+        };
 
-        // Resolve `KONG_…_FILE` only for the settings that `run` needs. Kong's entrypoint resolves
-        // the other secrets, and the agent takes them from the prefix, as on any node.
+        // A variable such as `KONG_PLUGINS_FILE` names a file with the value. Read only the files
+        // of the settings that kctl needs before Kong starts; Kong's entrypoint reads the others.
         let mut variables = variables.clone();
         for name in EDITED
             .into_iter()
@@ -65,14 +67,7 @@ impl KongSettings {
     /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
         let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(to_fault)?;
-        // The variables of these settings count as moved even if they are not set.
-        let mut moved = BTreeSet::new();
-        for key in EDITED {
-            let name = environment::variable(key);
-            moved.insert(format!("{name}_FILE"));
-            moved.insert(name);
-        }
-
+        let mut moved = list_always_moved_variables();
         for (name, value) in variables
             .iter()
             .filter(|(_, value)| !value.trim().is_empty())
@@ -85,10 +80,11 @@ impl KongSettings {
                 // Kong accepts a list over several lines, as YAML's block scalars make them.
                 let line: String = value.lines().map(str::trim).collect();
                 conf = conf.with_value(&key, &line).map_err(to_fault)?;
-            } else if may_be_changed_for_plugin(&key)
-                && let Ok(updated_conf) = conf.with_value(&key, value)
-            {
-                // Only a value that kong.conf can express moves. Any other stays a variable.
+            } else if may_be_changed_for_plugin(&key) {
+                let Ok(updated_conf) = conf.with_value(&key, value) else {
+                    // kong.conf cannot express this value, so it stays a variable.
+                    continue;
+                };
                 conf = updated_conf;
                 moved.insert(name.clone());
             }
@@ -132,18 +128,8 @@ impl KongSettings {
     pub fn start_variables(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(to_fault)?;
 
-        // Collect the keys that kctl has set: for every plugin, for nginx, and for plugin servers.
-        let mut keys = Vec::from(EDITED.map(str::to_owned));
-        keys.extend(edited.own_nginx_keys());
-        let has_servers = !edited.own_servers().is_empty();
-        for key in edited.to_map().into_keys() {
-            if servers::is_own_key(&key) || (has_servers && key == servers::NAMES) {
-                keys.push(key);
-            }
-        }
-
         let mut variables = Vec::new();
-        for key in keys {
+        for key in list_keys_set_by_kctl(&edited) {
             variables.push((environment::variable(&key), edited.get(&key)));
         }
         // Unset `KONG_…_FILE`, because the values above include the content of these files.
@@ -152,6 +138,37 @@ impl KongSettings {
         }
         Ok(variables)
     }
+}
+
+fn find_default_conf() -> Option<PathBuf> {
+    let path = locate::conf();
+    path.exists().then_some(path)
+}
+
+/// The variables of the [`EDITED`] settings. They count as moved even if they are not set.
+fn list_always_moved_variables() -> BTreeSet<String> {
+    let mut moved = BTreeSet::new();
+    for key in EDITED {
+        let name = environment::variable(key);
+        moved.insert(format!("{name}_FILE"));
+        moved.insert(name);
+    }
+    moved
+}
+
+/// The [`EDITED`] keys, and those that kctl has added for nginx and for the servers of Go plugins.
+fn list_keys_set_by_kctl(edited: &KongConf) -> Vec<String> {
+    let mut keys = Vec::from(EDITED.map(str::to_owned));
+    keys.extend(edited.own_nginx_keys());
+    let has_servers = !edited.own_servers().is_empty();
+    for key in edited.to_map().into_keys() {
+        // The list of all plugin servers is the user's, until kctl adds a server to it.
+        let is_edited_server_list = has_servers && key == servers::NAMES;
+        if servers::is_own_key(&key) || is_edited_server_list {
+            keys.push(key);
+        }
+    }
+    keys
 }
 
 /// Whether a plugin may need kctl to change the setting with this key.

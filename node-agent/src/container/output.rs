@@ -70,29 +70,30 @@ pub async fn flush(threads: &[JoinHandle<()>]) {
 fn forward(mut pipe: PipeReader, mut container_stream: File, queue: &SyncSender<Vec<u8>>) {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        let mut chunk = match pipe.read(&mut buffer) {
+        let chunk = match pipe.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Ok(0) | Err(_) => return,
             Ok(count) => &buffer[..count],
         };
         let _lost_if_queue_is_full = queue.try_send(chunk.to_vec());
+        write_or_discard(&mut container_stream, chunk);
+    }
+}
 
-        while !chunk.is_empty() {
-            match container_stream.write(chunk) {
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-                    ) =>
-                {
-                    thread::sleep(RETRY_PAUSE);
-                }
-                // Nobody reads the container's log. Kong must still be able to write.
-                Ok(0) | Err(_) => break,
-                Ok(count) => chunk = &chunk[count..],
-            }
+/// Writes all of `chunk`, and waits while the stream is full. If nobody reads the stream any more,
+/// it discards the rest, because Kong must still be able to write.
+fn write_or_discard(stream: &mut File, mut chunk: &[u8]) {
+    while !chunk.is_empty() {
+        match stream.write(chunk) {
+            Err(error) if is_temporary(&error) => thread::sleep(RETRY_PAUSE),
+            Ok(0) | Err(_) => return,
+            Ok(count) => chunk = &chunk[count..],
         }
     }
+}
+
+fn is_temporary(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
 #[derive(Debug)]

@@ -79,19 +79,7 @@ impl Settings {
         let best_effort = options.best_effort || best_effort_variable;
         let fallback = read_fallback(variables);
 
-        let default_wait = if fallback.is_some() {
-            FALLBACK_WAIT
-        } else if best_effort {
-            BEST_EFFORT_WAIT
-        } else {
-            DEFAULT_WAIT
-        };
-        let wait_variable = non_empty(variables, "KCTL_WAIT")
-            .map(config::parse_duration)
-            .transpose()
-            .map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
-        let wait = options.wait.or(wait_variable).unwrap_or(default_wait);
-
+        let wait = choose_wait(options, variables, fallback.as_ref(), best_effort)?;
         let join_token = take_join_token(&mut keys, options, variables)?;
         Ok(Self {
             keys,
@@ -135,35 +123,63 @@ impl Settings {
 
         // `Config::parse` rejects a `kong` that is not a table.
         if let Value::Table(kong) = keys.entry("kong").or_insert(Table::new().into()) {
-            kong.insert("conf".into(), path_value(&directory.kong_conf())?);
-            kong.entry("prefix").or_insert(path_value(prefix)?);
-            if let Some(template) = &invocation.template {
-                kong.insert("nginx_conf".into(), path_value(template)?);
-            }
-            if !kong.contains_key("bin") {
-                let bin = invocation.bin.clone().map_or_else(locate::bin, Ok);
-                let bin =
-                    bin.map_err(|fault| fault.hint("run this in a container of Kong's image"))?;
-                kong.insert("bin".into(), path_value(&bin)?);
-            }
+            add_kong_paths(kong, directory, invocation, prefix)?;
         }
 
         let text = keys.to_string();
-        let config = Config::parse(
-            &text,
-            origin
-                .as_deref()
-                .unwrap_or(Path::new("the KCTL_ variables")),
-        )?;
-        Ok((
-            text,
-            Config {
-                join_token,
-                is_supervised: true,
-                ..config
-            },
-        ))
+        let origin = origin.as_deref().unwrap_or(Path::new("the KCTL_ variables"));
+        let config = Config {
+            join_token,
+            is_supervised: true,
+            ..Config::parse(&text, origin)?
+        };
+        Ok((text, config))
     }
+}
+
+/// Completes the table `[kong]`. A `prefix` or `bin` from the user's file stays. `conf` always
+/// names the copy of kong.conf that the agent edits.
+fn add_kong_paths(
+    kong: &mut Table,
+    directory: &Directory,
+    invocation: &Invocation,
+    prefix: &Path,
+) -> Result<(), Fault> {
+    kong.insert("conf".into(), path_value(&directory.kong_conf())?);
+    kong.entry("prefix").or_insert(path_value(prefix)?);
+    if let Some(template) = &invocation.template {
+        kong.insert("nginx_conf".into(), path_value(template)?);
+    }
+    if !kong.contains_key("bin") {
+        let bin = match &invocation.bin {
+            Some(bin) => bin.clone(),
+            None => locate::bin()
+                .map_err(|fault| fault.hint("run this in a container of Kong's image"))?,
+        };
+        kong.insert("bin".into(), path_value(&bin)?);
+    }
+    Ok(())
+}
+
+/// How long to wait for a member: as the option says, else the variable, else a default.
+fn choose_wait(
+    options: &Options,
+    variables: &Variables,
+    fallback: Option<&Fallback>,
+    best_effort: bool,
+) -> Result<Duration, Fault> {
+    let default_wait = if fallback.is_some() {
+        FALLBACK_WAIT
+    } else if best_effort {
+        BEST_EFFORT_WAIT
+    } else {
+        DEFAULT_WAIT
+    };
+    let wait_variable = non_empty(variables, "KCTL_WAIT")
+        .map(config::parse_duration)
+        .transpose()
+        .map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
+    Ok(options.wait.or(wait_variable).unwrap_or(default_wait))
 }
 
 /// Validates the variables that stand for keys of the agent's configuration, and sets these keys.
@@ -191,22 +207,28 @@ fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault>
         );
     }
     if let Some(servers) = non_empty(variables, "KCTL_SERVER") {
-        let is_insecure = keys
-            .get("insecure")
-            .and_then(Value::as_bool)
-            .unwrap_or_default();
-        let urls: Vec<&str> = servers
-            .split(',')
-            .map(str::trim)
-            .filter(|url| !url.is_empty())
-            .collect();
-        let hint = "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, \
-             KCTL_INSECURE=true";
-        for url in &urls {
-            endpoint::check_dial(url, is_insecure).map_err(|fault| fault.hint(hint))?;
-        }
-        keys.insert("control_plane".into(), urls.into());
+        set_control_plane(keys, servers)?;
     }
+    Ok(())
+}
+
+/// Validates and sets the URLs of the members, which `servers` separates with commas.
+fn set_control_plane(keys: &mut Table, servers: &str) -> Result<(), Fault> {
+    let is_insecure = keys
+        .get("insecure")
+        .and_then(Value::as_bool)
+        .unwrap_or_default();
+    let urls: Vec<&str> = servers
+        .split(',')
+        .map(str::trim)
+        .filter(|url| !url.is_empty())
+        .collect();
+    let hint = "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, \
+         KCTL_INSECURE=true";
+    for url in &urls {
+        endpoint::check_dial(url, is_insecure).map_err(|fault| fault.hint(hint))?;
+    }
+    keys.insert("control_plane".into(), urls.into());
     Ok(())
 }
 

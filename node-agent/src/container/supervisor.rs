@@ -28,7 +28,8 @@ use crate::goodbye::{self, Ending};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time without a master, the supervisor warns that it may look in the wrong prefix.
 const SLOW_START: Duration = Duration::from_secs(60);
-/// How long the command may outlive the master before the node leaves without its exit code.
+/// Once nginx's master is gone, the user's command gets this long to exit. After that, the node
+/// leaves the cluster as crashed.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -64,8 +65,8 @@ enum Phase {
     },
     /// This stop signal arrived before the master ran.
     Cancelled(Signal),
-    /// The master has started, and was last seen at this time.
-    Started(Instant),
+    /// The master has started, but may have ended since.
+    Started { last_seen: Instant },
 }
 
 impl Supervisor {
@@ -122,21 +123,27 @@ impl Supervisor {
             Ending::Crashed
         });
 
+        self.clean_up().await;
+        Exit {
+            code,
+            has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }),
+        }
+    }
+
+    /// Ends the remaining processes, and waits until the goodbye and the last output are sent.
+    async fn clean_up(&mut self) {
         // Kill what is left: the workers of a killed master, and commands of the agent. They would
         // end with this process only if it is process 1.
         descendants().for_each(|pid| process::signal(pid, Signal::KILL));
         if let Some(goodbye) = self.goodbye.take() {
             drop(goodbye.await);
         }
+        // The killed agent may have left the files of a temporary Kong behind.
         scratch::remove_leftovers(&self.prefix);
 
         output::flush(&self.output).await;
         // Reap the processes that were killed above.
         self.reap();
-        Exit {
-            code,
-            has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }),
-        }
     }
 
     /// Sends the signal to the master itself, because `kong start` does not pass signals on.
@@ -152,7 +159,7 @@ impl Supervisor {
 
         match self.find_kong() {
             Some(tree) => {
-                self.phase = Phase::Started(Instant::now());
+                self.phase = Phase::Started { last_seen: Instant::now() };
                 process::signal(tree.master.pid, signal);
             }
             // Without a master there are no requests to finish. Send TERM whatever the signal was,
@@ -189,7 +196,7 @@ impl Supervisor {
         if let Phase::Cancelled(signal) = self.phase {
             process::signal(tree.master.pid, signal);
         }
-        self.phase = Phase::Started(Instant::now());
+        self.phase = Phase::Started { last_seen: Instant::now() };
 
         if tree.is_quitting() {
             self.leave_cluster(Ending::Stopped);
@@ -209,10 +216,10 @@ impl Supervisor {
                 );
                 self.phase = Phase::Starting { warn_at: None };
             }
-            Phase::Started(last_seen) if last_seen.elapsed() > EXIT_GRACE_PERIOD => {
+            Phase::Started { last_seen } if last_seen.elapsed() > EXIT_GRACE_PERIOD => {
                 self.leave_cluster(Ending::Crashed)
             }
-            Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started(_) => {}
+            Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started { .. } => {}
         }
     }
 
@@ -220,8 +227,8 @@ impl Supervisor {
     /// because outside a container another Kong may use the prefix.
     fn find_kong(&self) -> Option<ProcessTree> {
         let tree = ProcessTree::of(&self.prefix)?;
-        // The checks below have passed before.
-        if matches!(self.phase, Phase::Started(_)) {
+        // A started Kong has already been recognized as ours, and counts even without workers.
+        if matches!(self.phase, Phase::Started { .. }) {
             return Some(tree);
         }
         let has_workers = tree.workers.len() + tree.starting > 0;

@@ -59,28 +59,15 @@ pub async fn run(
             .borrow_and_update()
             .as_ref()
             .and_then(|spec| spec.task.clone());
-        let mut pause = SCAN_INTERVAL;
-        match &task {
+        let pause = match &task {
+            Some(task) => worker.run_and_report_round(task, &report).await,
             None => {
                 worker.saved = None;
                 worker.fetched = None;
                 report.send_if_modified(|report| report.take().is_some());
+                SCAN_INTERVAL
             }
-            Some(task) => {
-                let mut next_report = continue_or_begin_report(report.borrow().clone(), task);
-                let round_start = Instant::now();
-                let outcome = worker.run_round(task, &mut next_report).await;
-                // A failed round is retried, so its error is the reason why the task waits.
-                next_report.waiting = outcome.err();
-                if is_nearly_over(task, &next_report) {
-                    // Pause as long as the round took, to limit the load on the Admin API.
-                    pause = round_start
-                        .elapsed()
-                        .clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL);
-                }
-                report.send_replace(Some(next_report));
-            }
-        }
+        };
 
         // Sleep until the spec changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
@@ -111,6 +98,27 @@ struct EntityWorker {
 }
 
 impl EntityWorker {
+    /// Runs a round and publishes its report. Returns the pause before the next round.
+    async fn run_and_report_round(
+        &mut self,
+        task: &EntityTask,
+        reports: &watch::Sender<Option<EntityReport>>,
+    ) -> Duration {
+        let mut report = continue_or_begin_report(reports.borrow().clone(), task);
+        let round_start = Instant::now();
+        let outcome = self.run_round(task, &mut report).await;
+        // A failed round is retried, so its error is the reason why the task waits.
+        report.waiting = outcome.err();
+        let pause = if is_nearly_over(task, &report) {
+            // Hurry, but pause as long as the round took, to limit the load on the Admin API.
+            round_start.elapsed().clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
+        } else {
+            SCAN_INTERVAL
+        };
+        reports.send_replace(Some(report));
+        pause
+    }
+
     /// Scans once, deletes or re-creates what is due, and updates the report.
     async fn run_round(
         &mut self,
@@ -118,37 +126,37 @@ impl EntityWorker {
         report: &mut EntityReport,
     ) -> Result<(), Failure> {
         ensure_lease_lasts(&self.lease)?;
-        let found = self.gateway.scan(&task.plugin).await?;
+        let entities_in_kong = self.gateway.scan(&task.plugin).await?;
 
         let is_undo = !task.attach.is_empty();
         if !is_undo {
-            return self.save_and_delete(task, found, report).await;
+            return self.save_and_delete(task, entities_in_kong, report).await;
         }
 
-        let refused = self.attach(task, &found).await?;
+        let refused = self.attach(task, &entities_in_kong).await?;
         report.late = self.gateway.find_late_data_planes().await?;
-        record_attach_scan(report, task, found, refused);
+        record_attach_scan(report, task, entities_in_kong, refused);
         Ok(())
     }
 
-    /// Does one round of a removal, with the entities that the scan has `found`.
+    /// Does one round of a removal, with the entities that the scan has listed.
     async fn save_and_delete(
         &mut self,
         task: &EntityTask,
-        found: Vec<Entity>,
+        entities_in_kong: Vec<Entity>,
         report: &mut EntityReport,
     ) -> Result<(), Failure> {
         // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
         // planes that lack the current configuration.
-        report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
+        report.late = self.gateway.check_can_detach(&task.plugin, &entities_in_kong).await?;
 
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
-        // that a removal that has got further learns of these entities and starts over.
+        // that the leader learns of these entities even if the removal is at a later step.
         if !task.scan_only
-            && let Some(advice) = ingress::Objects::of(&found).advice()
+            && let Some(advice) = ingress::Objects::of(&entities_in_kong).advice()
         {
             let nothing_saved = None;
-            record_scan(report, found, nothing_saved);
+            record_scan(report, entities_in_kong, nothing_saved);
             let message = format!(
                 "the ingress controller configures {}: {advice}",
                 task.plugin
@@ -157,18 +165,18 @@ impl EntityWorker {
         }
 
         // Save the entities that the task does not name yet. A later round may delete them.
-        let unrecorded: Vec<_> = unrecorded_entities(task, &found).cloned().collect();
+        let unrecorded: Vec<_> = unrecorded_entities(task, &entities_in_kong).cloned().collect();
         let saved = if unrecorded.is_empty() {
             None
         } else {
             Some(self.save(task, unrecorded).await?)
         };
-        for entity in found.iter().filter(|entity| may_delete(task, entity)) {
+        for entity in entities_in_kong.iter().filter(|entity| may_delete(task, entity)) {
             ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
-        record_scan(report, found, saved);
+        record_scan(report, entities_in_kong, saved);
         Ok(())
     }
 
@@ -192,34 +200,22 @@ impl EntityWorker {
     async fn attach(
         &mut self,
         task: &EntityTask,
-        found: &[Entity],
+        entities_in_kong: &[Entity],
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let mut refused = BTreeMap::new();
-        let missing = missing_ids(task, found);
+        let missing = missing_ids(task, entities_in_kong);
         if missing.is_empty() {
             return Ok(refused);
         }
 
-        let is_fetched = self
-            .fetched
-            .as_ref()
-            .is_some_and(|(fetched_task, _)| fetched_task == task);
-        if !is_fetched {
-            let fetched = self.store.fetch(task).await?;
-            let by_id = fetched
-                .into_iter()
-                .map(|entity| (entity.id.clone(), entity))
-                .collect();
-            self.fetched = Some((task.clone(), by_id));
-        }
-        let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
+        self.fetch_copies_unless_cached(task).await?;
 
         // Record what the data planes run before the first write, to tell later which ones are
         // behind.
         self.gateway.record_data_planes().await?;
         for id in missing {
             ensure_lease_lasts(&self.lease)?;
-            let Some(entity) = bodies.and_then(|bodies| bodies.get(&id)) else {
+            let Some(entity) = self.find_copy(&id) else {
                 let why = Failure::new(
                     Code::ENTITY_NOT_SAVED,
                     "the control plane has no copy of this plugin configuration",
@@ -238,6 +234,28 @@ impl EntityWorker {
             }
         }
         Ok(refused)
+    }
+
+    /// Fetches the copies that the control plane has saved of the entities to re-create.
+    async fn fetch_copies_unless_cached(&mut self, task: &EntityTask) -> Result<(), Failure> {
+        let is_fetched = self
+            .fetched
+            .as_ref()
+            .is_some_and(|(fetched_task, _)| fetched_task == task);
+        if !is_fetched {
+            let fetched = self.store.fetch(task).await?;
+            let by_id = fetched
+                .into_iter()
+                .map(|entity| (entity.id.clone(), entity))
+                .collect();
+            self.fetched = Some((task.clone(), by_id));
+        }
+        Ok(())
+    }
+
+    fn find_copy(&self, id: &str) -> Option<&Entity> {
+        let (_task, copies_by_id) = self.fetched.as_ref()?;
+        copies_by_id.get(id)
     }
 }
 

@@ -63,20 +63,7 @@ pub async fn run(
         if let Some(spec) = &spec
             && let Some(task) = task
         {
-            // Continue the last report if it is about the same task, which the grant identifies.
-            let last_report = report
-                .borrow()
-                .clone()
-                .filter(|report| report.grant == task.grant);
-            let mut next_report = last_report.unwrap_or_else(|| ConfigReport::for_task(task));
-            let outcome = worker.run_round(task, spec, &mut next_report).await;
-            pause = choose_pause(&outcome, &next_report);
-            next_report.waiting = outcome.err();
-            report.send_if_modified(|old| {
-                let has_changed = old.as_ref() != Some(&next_report);
-                *old = Some(next_report);
-                has_changed
-            });
+            pause = run_and_report_round(&mut worker, task, spec, &report).await;
         } else {
             worker.clear_caches();
             report.send_if_modified(|report| report.take().is_some());
@@ -91,6 +78,31 @@ pub async fn run(
             () = tokio::time::sleep(pause), if task.is_some() => {}
         }
     }
+}
+
+/// Runs a round and publishes its report. Returns the pause before the next round.
+async fn run_and_report_round(
+    worker: &mut ConfigWorker,
+    task: &ConfigTask,
+    spec: &NodeSpec,
+    report: &watch::Sender<Option<ConfigReport>>,
+) -> Duration {
+    // Continue the last report if it is about the same task, which the grant identifies.
+    let last_report = report
+        .borrow()
+        .clone()
+        .filter(|report| report.grant == task.grant);
+    let mut next_report = last_report.unwrap_or_else(|| ConfigReport::for_task(task));
+    let outcome = worker.run_round(task, spec, &mut next_report).await;
+    let pause = choose_pause(&outcome, &next_report);
+    // A failed round is retried, so its error is the reason why the task waits.
+    next_report.waiting = outcome.err();
+    report.send_if_modified(|old| {
+        let has_changed = old.as_ref() != Some(&next_report);
+        *old = Some(next_report);
+        has_changed
+    });
+    pause
 }
 
 fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {

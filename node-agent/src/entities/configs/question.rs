@@ -17,7 +17,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{Answer, Forecast, Question};
+use kctl_kong_config::exchange::{Answer, Forecast, KongSnapshot, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::ScopeKind;
@@ -91,24 +91,12 @@ impl Questions {
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
 
-        // A blind question may not compare a value with a secret.
-        if let Some(entry) = question.find_secret_guess(&kong) {
-            let subject = entry.scope.subject(&entry.name);
-            let message = format!(
-                "{subject} has a secret value, and comparing one needs the role operator; \
-                 write {MASK} instead"
-            );
-            return Err(Failure::new(Code::ROLE_TOO_LOW, message));
-        }
+        reject_secret_guess(&question, &kong)?;
 
         let forecast = question
             .assumptions
             .apply_to(&mut kong, &question.secrets, question.blind);
-        let unchecked_entries = find_entries_to_leave_unchecked(&question);
-        let checks_declarative_file =
-            should_check_declarative_file(&question, &forecast, &unchecked_entries);
-
-        let needs_validation = !question.is_validated;
+        let checks = KongChecks::choose(&question, &forecast);
         let mut answer = question.answer(&kong);
         answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
@@ -124,26 +112,36 @@ impl Questions {
             return Ok(answer);
         }
 
+        answer.comparison.problems = self.run_checks(&checks, &answer, &kong).await?;
+        Ok(answer)
+    }
+
+    /// Lets Kong check the changes in `answer`. Returns its objections to single entries.
+    async fn run_checks(
+        &self,
+        checks: &KongChecks,
+        answer: &Answer,
+        kong: &KongSnapshot,
+    ) -> Result<Vec<EntryProblem>, Failure> {
         let file_check = async {
-            if !checks_declarative_file {
+            if !checks.needs_file_check {
                 return Ok(());
             }
             let plugins_to_remove = BTreeSet::new();
             let is_usable = |id: &str| !answer.unusable.contains(id);
-            let edit = answer.set.build_edit(&kong, &plugins_to_remove, is_usable);
+            let edit = answer.set.build_edit(kong, &plugins_to_remove, is_usable);
             self.gateway.check_can_declare(&edit).await
         };
         let validation = async {
-            if !needs_validation {
+            if !checks.needs_validation {
                 return Ok(Vec::new());
             }
-            self.validate_changes(&answer.comparison, &kong.schemas, &unchecked_entries)
+            self.validate_changes(&answer.comparison, &kong.schemas, &checks.unchecked_entries)
                 .await
         };
         // Both only read, so the failure of one may cancel the other.
         let ((), problems) = tokio::try_join!(file_check, validation)?;
-        answer.comparison.problems = problems;
-        Ok(answer)
+        Ok(problems)
     }
 
     /// Runs Kong's own validator on the changes, except for the entries with the given indices.
@@ -194,6 +192,40 @@ impl Questions {
     }
 }
 
+/// Fails if a blind question would compare a value with a secret.
+fn reject_secret_guess(question: &Question, kong: &KongSnapshot) -> Result<(), Failure> {
+    if let Some(entry) = question.find_secret_guess(kong) {
+        let subject = entry.scope.subject(&entry.name);
+        let message = format!(
+            "{subject} has a secret value, and comparing one needs the role operator; \
+             write {MASK} instead"
+        );
+        return Err(Failure::new(Code::ROLE_TOO_LOW, message));
+    }
+    Ok(())
+}
+
+/// The checks that the real Kong makes on the changes of a question.
+struct KongChecks {
+    /// Check the declarative file as a whole, with the changes in it.
+    needs_file_check: bool,
+    /// Send each changed entry to Kong's validator.
+    needs_validation: bool,
+    /// The indices of the entries that the validator does not get.
+    unchecked_entries: BTreeSet<usize>,
+}
+
+impl KongChecks {
+    fn choose(question: &Question, forecast: &Forecast) -> Self {
+        let unchecked_entries = find_entries_to_leave_unchecked(question);
+        Self {
+            needs_file_check: should_check_declarative_file(question, forecast, &unchecked_entries),
+            needs_validation: !question.is_validated,
+            unchecked_entries,
+        }
+    }
+}
+
 /// Whether to check that the changes can go into the declarative file of a Kong without a database.
 ///
 /// The real Kong checks the whole file at once. So it can neither skip an entry, nor know a schema
@@ -203,14 +235,18 @@ fn should_check_declarative_file(
     forecast: &Forecast,
     unchecked_entries: &BTreeSet<usize>,
 ) -> bool {
-    let is_listing = question.list.is_some();
-    let would_edit_file = question.in_files && !is_listing;
+    let only_lists_entities = question.list.is_some();
+    let would_edit_file = question.in_files && !only_lists_entities;
+    if !would_edit_file {
+        return false;
+    }
 
     let assumes_schemas = !question.assumptions.schemas.is_empty();
     let assumes_missing_objects = !forecast.awaited.is_empty();
-    let differs_from_real_kong = assumes_schemas || assumes_missing_objects;
-
-    would_edit_file && !differs_from_real_kong && unchecked_entries.is_empty()
+    if assumes_schemas || assumes_missing_objects {
+        return false;
+    }
+    unchecked_entries.is_empty()
 }
 
 /// One request to Kong's validator.

@@ -1,0 +1,193 @@
+//! Writes the differences that a comparison of plugin configurations has found *due*: through the
+//! Admin API or, if Kong has no database, into its declarative file.
+//!
+//! The node may write only while it has the leader's *task*. So it first asks the leader to confirm
+//! the task, and stops its requests to the Admin API when its lease lapses.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use kctl_agent_core::config_task::must_confirm_task;
+use kctl_kong_config::compare::Change;
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::order::Write;
+use kctl_kong_config::secret::Secrets;
+use kctl_shared::codes::Code;
+use kctl_shared::configs::ConfigTask;
+use kctl_shared::spec::{Entity, Failure};
+use serde_json::Value;
+
+use super::diff::RoundDiff;
+use super::{ConfigWorker, RoundOutcome};
+use crate::entities::configs::messages::{scrub_file_rejection, scrub_rejection, subject};
+use crate::entities::configs::permission::WriteWindow;
+
+/// How many independent writes run at the same time. decK uses the same number.
+const CONCURRENT_WRITES: usize = 10;
+
+/// Why Kong does not accept some configurations, by their ids.
+type Refusals = BTreeMap<String, Failure>;
+
+/// Kong's answer to one write.
+enum WriteOutcome {
+    Accepted,
+    Refused { id: String, why: Failure },
+}
+
+impl ConfigWorker {
+    /// Makes the writes unless a person has put the task on hold. Also returns the configurations
+    /// that Kong refuses, by id.
+    pub(super) async fn write_changes(
+        &self,
+        task: &ConfigTask,
+        writes: &[Write],
+        diff: &RoundDiff,
+    ) -> Result<(RoundOutcome, Refusals), Failure> {
+        let changes_entities = !writes.is_empty() && !task.held;
+        let edit = find_permitted_edit(task, diff);
+
+        // The window closes for good at the first gap in the lease. It opens before the leader's
+        // confirmation, so that no gap after the confirmation can go unnoticed.
+        let window = WriteWindow::new(&self.lease);
+        let will_write = changes_entities || edit.is_some();
+        if must_confirm_task(will_write) {
+            self.exchange.confirm(task).await?;
+        }
+
+        let refused = match edit {
+            Some(edit) => self.write_file(edit, changes_entities, &diff.secrets).await?,
+            None if changes_entities => self.write_through_api(writes, diff, &window).await?,
+            None => Refusals::new(),
+        };
+        let outcome = if changes_entities {
+            RoundOutcome::Wrote
+        } else {
+            RoundOutcome::WroteNothing
+        };
+        Ok((outcome, refused))
+    }
+
+    /// Edits the declarative file. With `changes_entities`, Kong has to load the file even if its
+    /// text stays the same.
+    async fn write_file(
+        &self,
+        edit: &Edit,
+        changes_entities: bool,
+        secrets: &BTreeMap<String, Secrets>,
+    ) -> Result<Refusals, Failure> {
+        let mut refused = Refusals::new();
+        for (id, why) in self.gateway.declare(edit, changes_entities).await? {
+            let failure = scrub_file_rejection(secrets, edit, &id, &why);
+            refused.insert(id, failure);
+        }
+        Ok(refused)
+    }
+
+    async fn write_through_api(
+        &self,
+        writes: &[Write],
+        diff: &RoundDiff,
+        window: &WriteWindow<'_>,
+    ) -> Result<Refusals, Failure> {
+        // Record what the data planes run before entities change, to tell later which ones are
+        // behind.
+        self.gateway.record_data_planes().await?;
+        let mut refused = Refusals::new();
+        for batch in split_into_batches(writes, &diff.due) {
+            let refused_in_batch = self.write_batch(batch, &diff.due, window, &diff.secrets).await?;
+            refused.extend(refused_in_batch);
+        }
+        Ok(refused)
+    }
+
+    /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.
+    async fn write_batch(
+        &self,
+        batch: &[Write],
+        due: &[Change],
+        window: &WriteWindow<'_>,
+        secrets: &BTreeMap<String, Secrets>,
+    ) -> Result<Refusals, Failure> {
+        let mut requests = Vec::new();
+        for write in batch {
+            requests.push(self.write_entity(write, &due[write.change], window, secrets));
+        }
+        let answers: Vec<_> = stream::iter(requests)
+            .buffer_unordered(CONCURRENT_WRITES)
+            .collect()
+            .await;
+
+        let mut refused = BTreeMap::new();
+        for answer in answers {
+            if let WriteOutcome::Refused { id, why } = answer? {
+                refused.insert(id, why);
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Writes or deletes one entity. An error is transient, and the caller tries again later.
+    async fn write_entity(
+        &self,
+        write: &Write,
+        change: &Change,
+        window: &WriteWindow<'_>,
+        secrets: &BTreeMap<String, Secrets>,
+    ) -> Result<WriteOutcome, Failure> {
+        window.extend()?;
+        let Some(body) = &write.body else {
+            self.gateway.delete_entity(&write.id).await?;
+            tracing::info!(id = %write.id, "plugin configuration deleted");
+            return Ok(WriteOutcome::Accepted);
+        };
+
+        let body = body.to_value();
+        match self.gateway.put_entity(&to_entity(&body)).await {
+            Ok(()) => {
+                tracing::info!(id = %write.id, "plugin configuration written");
+                Ok(WriteOutcome::Accepted)
+            }
+            Err(why) if why.code == Code::ENTITY_REFUSED => {
+                let why = scrub_rejection(secrets, &subject(change), &body, &why);
+                tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
+                let id = write.id.clone();
+                Ok(WriteOutcome::Refused { id, why })
+            }
+            Err(transient) => Err(transient),
+        }
+    }
+}
+
+/// The edit of the declarative file, if Kong has such a file and the task permits writing.
+fn find_permitted_edit<'a>(task: &ConfigTask, diff: &'a RoundDiff) -> Option<&'a Edit> {
+    let only_compares = !task.write && !task.heal;
+    if only_compares || task.held {
+        return None;
+    }
+    diff.edit.as_ref()
+}
+
+/// Splits ordered writes into batches. The writes of one batch may run in any order.
+///
+/// Instance names are unique in Kong, so an entity that has one is written alone. Deletions never
+/// share a batch with other writes, because a new entity may take the plugin and scope of a deleted
+/// one.
+fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
+    let is_named = |write: &Write| {
+        let change = &changes[write.change];
+        change.instance_name.is_some() || change.old_instance_name.is_some()
+    };
+    let is_deletion = |write: &Write| write.body.is_none();
+    let can_share_batch =
+        |a: &Write, b: &Write| is_deletion(a) == is_deletion(b) && !is_named(a) && !is_named(b);
+    writes.chunk_by(can_share_batch).collect()
+}
+
+fn to_entity(body: &Value) -> Entity {
+    let id = body["id"].as_str().unwrap_or_default().to_owned();
+    Entity {
+        id,
+        body: body.to_string(),
+        ..Entity::default()
+    }
+}

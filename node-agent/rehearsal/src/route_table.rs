@@ -58,8 +58,8 @@ pub struct RouteTable {
     matches_by_host: bool,
 
     combinations: Combinations,
-    /// For each group, whether it may have lost a request to [`Miss::TooManyRoutes`]. Empty until
-    /// that happens.
+    /// For each group, whether it is *crowded*: a request that it may match went uncounted, because
+    /// too many routes may match it. Empty until that happens.
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
@@ -190,7 +190,7 @@ impl RouteTable {
             .visit_groups(path, |position| self.crowded[position] = true);
     }
 
-    /// The keys that may have lost requests to [`Miss::TooManyRoutes`] since the last call.
+    /// The keys of the groups that were crowded since the last call. Their counts may be too low.
     pub fn take_crowded_keys(&mut self) -> Vec<RouteKey> {
         let groups = self.crowded.drain(..).zip(&self.groups);
         groups
@@ -216,12 +216,14 @@ impl RouteTable {
         let first = self
             .by_label
             .partition_point(|position| self.routes[*position].identity.label() < label);
-        let mut found = self.by_label[first..]
+        let mut namesakes = self.by_label[first..]
             .iter()
             .map(|position| &self.routes[*position])
             .take_while(|route| route.identity.label() == label);
-        let route = found.next()?;
-        found.next().is_none().then_some(route.key)
+        match (namesakes.next(), namesakes.next()) {
+            (Some(only), None) => Some(only.key),
+            _ => None,
+        }
     }
 
     /// Lists the key of each cohort and then of each combination, with the keys of its parts.

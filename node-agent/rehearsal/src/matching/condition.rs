@@ -89,10 +89,9 @@ impl Condition {
                     .find(|attempt| self.evaluate(attempt) == Match::Yes)
                     .unwrap_or(request)
             }
-            Self::Test(field, _, test) if self.evaluate(&request) != Match::Yes => {
-                test.fit_field(&request, field).unwrap_or(request)
-            }
-            Self::Test(..) | Self::Not(_) | Self::Unknown => request,
+            Self::Test(..) if self.evaluate(&request) == Match::Yes => request,
+            Self::Test(field, _, test) => test.fit_field(&request, field).unwrap_or(request),
+            Self::Not(_) | Self::Unknown => request,
         }
     }
 
@@ -145,13 +144,15 @@ impl Test {
         changed.is_sendable().then_some(changed)
     }
 
+    /// Invents a value that should pass the test.
+    ///
     /// The fillers `a` and `test` take the place of a wildcard, as in `*.example` and `example.*`.
     fn invent_value(&self, field: &Field, request: &Draft) -> Option<String> {
         Some(match (self, field) {
             (Self::Regex(pattern), _) => pattern.example()?,
             (Self::Prefix(text), Field::Host) => format!("{text}test"),
             (Self::Equals(text) | Self::Prefix(text), _) => text.clone(),
-            // The path may already meet a test of its prefix.
+            // Append to the present path, because an earlier test may have set its prefix.
             (Self::Suffix(text) | Self::Contains(text), Field::Path) => {
                 format!("{}a{text}", request.path)
             }

@@ -152,7 +152,8 @@ fn example_of(tree: &Hir) -> Option<Vec<u8>> {
         HirKind::Repetition(repetition) => {
             let count = match repetition.max {
                 Some(_) => repetition.min as usize,
-                // An empty `.*` between two slashes would give a path that Kong normalizes.
+                // Repeat `*` once rather than never: `/a/.*/b` would give `/a//b`, which Kong
+                // normalizes to a path that does not match.
                 None => repetition.min.max(1) as usize,
             };
             let once = example_of(&repetition.sub)?;

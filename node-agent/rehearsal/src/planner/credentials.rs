@@ -44,21 +44,8 @@ pub async fn find(
     probe: &Probe,
     routes: &[Route],
 ) -> Result<Vec<Credential>, Reason> {
-    // Only the headers and the query are read, so the scheme does not matter.
-    let request = Draft::from_probe(probe, Scheme::Http);
-    let mut presented = BTreeSet::new();
-    for route in routes {
-        for config in lookup.catalog.matching(&route.scope()) {
-            let fields = &config.parse_settings()["config"];
-            if let Some(kind) = guess_kind(&config.plugin, fields) {
-                let keys = list_keys(kind, fields, &request);
-                presented.extend(keys.into_iter().map(|key| (kind, key)));
-            }
-        }
-    }
-
-    let mut found = Vec::new();
-    for (kind, key) in presented {
+    let mut credentials = Vec::new();
+    for (kind, key) in list_presented_keys(lookup, probe, routes) {
         let row = match kind {
             Kind::KeyAuths => scan_for_key(lookup, &key).await?,
             _ => lookup
@@ -66,28 +53,45 @@ pub async fn find(
                 .await
                 .map_err(|_| Reason::UnreadableCredentials)?,
         };
-        found.extend(row.map(|row| Credential { kind, row }));
+        credentials.extend(row.map(|row| Credential { kind, row }));
     }
-    Ok(found)
+    Ok(credentials)
+}
+
+/// Lists the keys and usernames that the auth plugins of `routes` would read from `probe`.
+fn list_presented_keys(lookup: &Lookup<'_>, probe: &Probe, routes: &[Route]) -> BTreeSet<(Kind, String)> {
+    // Only the headers and the query are read, so the scheme does not matter.
+    let request = Draft::from_probe(probe, Scheme::Http);
+    let mut all_keys = BTreeSet::new();
+    for route in routes {
+        for config in lookup.catalog.matching(&route.scope()) {
+            let fields = &config.parse_settings()["config"];
+            if let Some(kind) = guess_kind(&config.plugin, fields) {
+                let keys = list_keys(kind, fields, &request);
+                all_keys.extend(keys.into_iter().map(|key| (kind, key)));
+            }
+        }
+    }
+    all_keys
 }
 
 async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, Reason> {
-    let mut found = None;
-    let mut scanned = 0;
+    let mut matching_row = None;
+    let mut row_count = 0;
     let mut check = |row: Value| {
-        scanned += 1;
-        found = (row["key"] == key).then_some(row);
-        stop_if(found.is_some() || scanned == MAX_SCANNED_KEYS)
+        row_count += 1;
+        matching_row = (row["key"] == key).then_some(row);
+        stop_if(matching_row.is_some() || row_count == MAX_SCANNED_KEYS)
     };
     lookup
         .source
         .scan(Query::All(Kind::KeyAuths), &mut check)
         .await
         .map_err(|_| Reason::UnreadableCredentials)?;
-    if found.is_none() && scanned == MAX_SCANNED_KEYS {
+    if matching_row.is_none() && row_count == MAX_SCANNED_KEYS {
         return Err(Reason::ManyKeys);
     }
-    Ok(found)
+    Ok(matching_row)
 }
 
 /// Guesses which kind of credential a plugin checks. A fork of a bundled plugin usually keeps a
@@ -146,6 +150,7 @@ fn list_api_keys(fields: &Value, request: &Draft) -> Vec<String> {
         .collect()
 }
 
+/// The `alice` of `Basic YWxpY2U6cHc=`, which encodes `alice:pw`.
 fn basic_username(header: &str) -> Option<String> {
     let (_, encoded) = header
         .split_once(' ')
@@ -157,6 +162,7 @@ fn basic_username(header: &str) -> Option<String> {
     Some(username.to_owned())
 }
 
+/// The `alice` of `hmac username="alice", algorithm=…`.
 fn hmac_username(header: &str) -> Option<String> {
     let (_, rest) = header.split_once("username=\"")?;
     let (username, _) = rest.split_once('"')?;

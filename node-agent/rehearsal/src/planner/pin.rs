@@ -84,7 +84,8 @@ fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
 fn write_matchers(route: &mut Route, requests: &[Draft], header_names: &[String]) {
     let methods: Vec<&String> = requests.iter().map(|request| &request.method).collect();
     let hosts: BTreeSet<String> = requests.iter().map(Draft::authority).collect();
-    // The requests lack the pin's headers yet, so the route gets these only after the test below.
+    // The pin's headers replace these, but only at the end. The requests do not have them yet, and
+    // would fail the test of the paths below because of them.
     row::remove_fields(&mut route.row, &["headers"]);
     route.row["methods"] = json!(methods);
     route.row["hosts"] = json!(hosts);

@@ -73,31 +73,34 @@ async fn find_first_routes<'a>(
     groups: Vec<Group<'a>>,
     gaps: &mut Gaps,
 ) -> Result<Vec<Search<'a>>, Failure> {
-    let mut waiting = VecDeque::from(groups);
+    let mut remaining_groups = VecDeque::from(groups);
     let mut searches = Vec::new();
-    let mut started = 0;
-    while !waiting.is_empty() && searches.len() < MAX_SAMPLES && started < MAX_SEARCHES {
-        let count = waiting.len().min(MAX_SAMPLES - searches.len());
-        started += count;
-        let batch = waiting
+    let mut started_count = 0;
+    while !remaining_groups.is_empty() && searches.len() < MAX_SAMPLES && started_count < MAX_SEARCHES {
+        // Start only as many searches as would fit if they all found a route.
+        let room = MAX_SAMPLES - searches.len();
+        let count = remaining_groups.len().min(room);
+        started_count += count;
+        let batch = remaining_groups
             .drain(..count)
             .map(|group| Search::start(lookup, group))
             .collect();
         for search in concurrently(batch).await? {
-            if search.found.is_empty() {
+            if search.routes.is_empty() {
                 gaps.add_configs(search.last_obstacle, &search.group);
             } else {
                 searches.push(search);
             }
         }
     }
-    for group in waiting {
+    for group in remaining_groups {
         gaps.add_configs(Reason::OverLimit, &group);
     }
     Ok(searches)
 }
 
-/// Shares the remaining room evenly among the searches that have places left.
+/// Shares the remaining room evenly among the searches that have *places* left: routes or services
+/// in which they have not looked yet.
 async fn find_further_routes<'a>(
     lookup: &Lookup<'a>,
     searches: &mut [Search<'a>],
@@ -119,7 +122,7 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName) -> Vec<Choice> {
     let mut choices = Vec::new();
     for turn in 0..MAX_SAMPLES {
         for search in searches {
-            let Some((config, route)) = search.found.get(turn) else {
+            let Some((config, route)) = search.routes.get(turn) else {
                 continue;
             };
             let configurations = if turn == 0 { search.group.len() } else { 0 };
@@ -143,8 +146,8 @@ struct Search<'a> {
     /// The routes and services in which it has yet to look, the most promising first.
     places: VecDeque<Place<'a>>,
     /// Each route with the configuration that it uses. Routes that need no credentials come first.
-    found: Vec<(&'a Config, Route)>,
-    /// The sets of plugins on the routes in `found`.
+    routes: Vec<(&'a Config, Route)>,
+    /// The sets of plugins on these routes.
     plugin_sets: BTreeSet<BTreeSet<&'a str>>,
     /// Why the last place without a route had none.
     last_obstacle: Reason,
@@ -156,11 +159,11 @@ impl<'a> Search<'a> {
         let mut search = Self {
             places: places::rank(lookup.catalog, &group).into(),
             group,
-            found: Vec::new(),
+            routes: Vec::new(),
             plugin_sets: BTreeSet::new(),
             last_obstacle: Reason::NoRoute,
         };
-        while search.found.is_empty() && !search.places.is_empty() {
+        while search.routes.is_empty() && !search.places.is_empty() {
             search.visit_places(lookup, 1).await?;
         }
         Ok(search)
@@ -186,10 +189,10 @@ impl<'a> Search<'a> {
     fn add_routes(&mut self, catalog: &'a Catalog, config: &'a Config, routes: Vec<Route>) {
         for route in routes {
             if self.plugin_sets.insert(catalog.plugins_at(&route.scope())) {
-                self.found.push((config, route));
+                self.routes.push((config, route));
             }
         }
-        self.found
+        self.routes
             .sort_by_cached_key(|(config, route)| Access::guess(catalog, config, &route.scope()));
     }
 }

@@ -72,8 +72,11 @@ impl Group {
     }
 
     pub fn has_hosts(&self) -> bool {
-        // The first test follows from the second, but spares most groups a read of `url_tests`.
-        !self.tests_only_prefix && !self.url_tests.hosts.is_empty()
+        // This shortcut spares most groups a read of `url_tests`.
+        if self.tests_only_prefix {
+            return false;
+        }
+        !self.url_tests.hosts.is_empty()
     }
 
     /// Adds the cohorts that may match `request`. The index must have found the group for its path.
@@ -142,6 +145,7 @@ impl Hosts {
             visit(*cohort, Match::Yes);
         }
         if self.has_wildcards {
+            // For `a.example.com`, these are `.example.com` and `.com`.
             let domains = host.match_indices('.').map(|(dot, _)| &host[dot..]);
             for cohort in domains.filter_map(|domain| self.named.get(domain)) {
                 visit(*cohort, Match::Yes);

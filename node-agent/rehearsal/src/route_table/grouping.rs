@@ -82,15 +82,21 @@ fn build_cohort(members: &[Member], host: Host, cohorts: &mut Cohorts) -> Cohort
         key
     };
 
-    // `None` as soon as one member has no hidden test, because that member surely matches.
-    let hidden_tests: Option<BTreeSet<u64>> = members
-        .iter()
-        .map(|member| hash_hidden_tests(member, host))
-        .collect();
     Cohort {
         key,
-        hidden_tests: hidden_tests.as_ref().map(combine),
+        hidden_tests: combine_hidden_tests(members, host),
     }
+}
+
+/// Hashes the members' *hidden tests*: those that the log cannot answer, such as a test of a
+/// header. A cohort matches if any member does, so it has no hidden tests as soon as one member has
+/// none.
+fn combine_hidden_tests(members: &[Member], host: Host) -> Option<u64> {
+    let mut hashes = BTreeSet::new();
+    for member in members {
+        hashes.insert(hash_hidden_tests(member, host)?);
+    }
+    Some(combine(&hashes))
 }
 
 /// Derives a cohort's key from what its routes share, so that it stays when a route is added.
@@ -102,8 +108,7 @@ fn derive_shared_key(member: &Member, host: Host) -> RouteKey {
     hash(&json!([member.group_id, shared_host]).to_string())
 }
 
-/// Hashes the member's *hidden tests*: those that the log cannot answer, such as a test of a
-/// header. `None` if it has none.
+/// `None` if the member has no hidden test. Its test of the host is one if the log has no host.
 fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
     let hidden_host = match host {
         Host::Logged => None,
@@ -111,7 +116,8 @@ fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
     };
     match (hidden_host, member.ranked.hidden_tests) {
         (Some(host), Some(others)) => Some(hash(&format!("{host} {others}"))),
-        (host, others) => host.or(others),
+        (Some(only), None) | (None, Some(only)) => Some(only),
+        (None, None) => None,
     }
 }
 

@@ -82,17 +82,25 @@ impl PathIndex {
 
     /// Calls `visit` once with the position of each group that may match.
     pub fn visit_groups(&self, path: &str, mut visit: impl FnMut(usize)) {
+        self.visit_by_start(path, &mut visit);
+        self.visit_by_inner_keywords(path, &mut visit);
+    }
+
+    /// Looks up each prefix of `path` that has the length of a filed start.
+    fn visit_by_start(&self, path: &str, mut visit: impl FnMut(usize)) {
         let lengths = self.start_lengths.iter();
         for start in lengths.map_while(|length| path.as_bytes().get(..*length)) {
             if let Some(positions) = self.by_start.get(&hash_text(start)) {
                 positions.clone().for_each(&mut visit);
             }
         }
+    }
 
-        // A client can repeat a text a thousand times in one path.
-        let mut seen = BTreeSet::new();
+    fn visit_by_inner_keywords(&self, path: &str, mut visit: impl FnMut(usize)) {
+        // A path can contain a keyword a thousand times, but its groups are visited only once.
+        let mut visited_ranges = BTreeSet::new();
         let mut visit_once = |positions: &Range<usize>| {
-            if seen.insert(positions.start) {
+            if visited_ranges.insert(positions.start) {
                 positions.clone().for_each(&mut visit);
             }
         };
@@ -102,8 +110,8 @@ impl PathIndex {
                 .for_each(&mut visit_once);
         }
         if let Some(searcher) = &self.searcher {
-            for found in searcher.find_overlapping_iter(path) {
-                visit_once(&self.by_inner_text[found.pattern()]);
+            for occurrence in searcher.find_overlapping_iter(path) {
+                visit_once(&self.by_inner_text[occurrence.pattern()]);
             }
         }
     }
@@ -196,7 +204,7 @@ fn find_literals(group: &Group) -> Literals {
 fn list_inner_keywords(literals: &Literals) -> impl Iterator<Item = Keyword<'_>> {
     let texts = literals.inner.iter().map(Vec::as_slice);
     let segments = texts.clone().flat_map(list_segments);
-    // Most paths have any single character, such as a slash.
+    // A single character, such as a slash, is a poor keyword, because most paths contain it.
     let longer_texts = texts.filter(|text| text.len() > 1);
     segments
         .map(|text| Keyword {

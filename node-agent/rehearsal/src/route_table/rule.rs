@@ -16,6 +16,7 @@ const USUAL_METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD
 pub struct Methods(pub u8);
 
 impl Methods {
+    const NONE: Self = Self(0);
     const ALL: Self = Self(u8::MAX);
     const OTHER: Self = Self(1 << USUAL_METHODS.len());
 
@@ -47,6 +48,18 @@ impl Methods {
 
     fn overlaps(self, other: Self) -> bool {
         self.0 & other.0 != 0
+    }
+
+    fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
+    fn complement(self) -> Self {
+        Self(!self.0)
     }
 }
 
@@ -81,7 +94,8 @@ impl Rule {
     fn from_test(field: &Field, case: Case, test: &Test) -> Self {
         let mut rule = Self::ALWAYS;
         match (field, case, test) {
-            // Every request has a method and a path, and every text contains the empty one.
+            // "Contains the empty text" only tests that the field is present, and every request has
+            // a method and a path.
             (Field::Method | Field::Path, _, Test::Contains(text)) if text.is_empty() => {}
             (Field::Method, Case::Original, Test::Equals(method)) => {
                 rule.methods = Methods::named(method.as_bytes());
@@ -104,7 +118,7 @@ impl Rule {
             Condition::Test(Field::Method, Case::Original, Test::Equals(method))
                 if USUAL_METHODS.contains(&method.as_str()) =>
             {
-                rule.methods = Methods(!Methods::named(method.as_bytes()).0);
+                rule.methods = Methods::named(method.as_bytes()).complement();
             }
             _ => rule.has_hidden_tests = true,
         }
@@ -115,7 +129,7 @@ impl Rule {
     fn intersect(&self, other: &Self) -> Self {
         let has_two_hosts = self.host.is_some() && other.host.is_some();
         Self {
-            methods: Methods(self.methods.0 & other.methods.0),
+            methods: self.methods.intersection(other.methods),
             host: self.host.as_ref().or(other.host.as_ref()).cloned(),
             path: [&self.path[..], &other.path].concat(),
             excluded_paths: [&self.excluded_paths[..], &other.excluded_paths].concat(),
@@ -162,11 +176,7 @@ fn merge_methods(alternatives: Vec<Rule>) -> Vec<Rule> {
         return alternatives;
     }
     vec![Rule {
-        methods: Methods(
-            alternatives
-                .iter()
-                .fold(0, |all, rule| all | rule.methods.0),
-        ),
+        methods: alternatives.iter().map(|rule| rule.methods).fold(Methods::NONE, Methods::union),
         has_hidden_tests: alternatives.iter().any(|rule| rule.has_hidden_tests),
         ..Rule::ALWAYS
     }]

@@ -130,20 +130,25 @@ impl Selection {
 
     /// Judges a cohort or a combination by its parts; `None` if no part is affected.
     fn merge_parts(&self, table: &RouteTable, parts: &[RouteKey]) -> Option<Affected> {
-        let (_, most_specific) = parts
-            .iter()
-            .filter_map(|key| self.affected.get_key_value(key))
-            .min_by_key(|(key, part)| Vagueness {
-                route_count: table.cohorts.get(key).map_or(1, Vec::len),
-                matches_any_path: !table.routes[part.namesake].has_paths,
-            })?;
-        let is_certain = parts
-            .iter()
-            .all(|key| self.affected.get(key).is_some_and(|part| part.is_certain));
         Some(Affected {
-            namesake: most_specific.namesake,
-            is_certain,
+            namesake: self.choose_namesake(table, parts)?,
+            is_certain: parts.iter().all(|key| self.is_certain(*key)),
         })
+    }
+
+    /// Chooses the route that gives `parts` their name: that of the least vague affected part.
+    fn choose_namesake(&self, table: &RouteTable, parts: &[RouteKey]) -> Option<usize> {
+        let affected_parts = parts.iter().filter_map(|key| self.affected.get_key_value(key));
+        let least_vague = affected_parts.min_by_key(|(key, part)| Vagueness {
+            // A key that is no cohort's stands for a single route.
+            route_count: table.cohorts.get(key).map_or(1, Vec::len),
+            matches_any_path: !table.routes[part.namesake].has_paths,
+        });
+        least_vague.map(|(_, part)| part.namesake)
+    }
+
+    fn is_certain(&self, key: RouteKey) -> bool {
+        self.affected.get(&key).is_some_and(|part| part.is_certain)
     }
 }
 

@@ -122,7 +122,9 @@ pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Resul
     if is_named_by_user {
         return Ok(current);
     }
-    let is_taken_by_other_cluster = contexts.get(&current).is_some_and(|context| !is_same_cluster(context));
+    let is_taken_by_other_cluster = contexts
+        .get(&current)
+        .is_some_and(|context| !is_same_cluster(context));
     if !is_taken_by_other_cluster {
         return Ok(current);
     }

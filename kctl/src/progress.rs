@@ -186,7 +186,9 @@ fn suggest_watch_commands(operations: &[(String, String)]) -> String {
     if is_many(operations.len()) {
         return "kctl operation list".to_owned();
     }
-    let commands = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
+    let commands = operations
+        .iter()
+        .map(|(_, id)| format!("kctl operation status {id} -w"));
     commands.collect::<Vec<_>>().join("\n  ")
 }
 
@@ -284,7 +286,12 @@ impl ProgressMode<'_> {
         }
     }
 
-    fn print_new_findings(&self, view: &OperationView, label: &str, shown_findings: &mut Vec<String>) {
+    fn print_new_findings(
+        &self,
+        view: &OperationView,
+        label: &str,
+        shown_findings: &mut Vec<String>,
+    ) {
         // `--dry-run --rehearse` prints the findings later, as its result.
         if view.is_rehearsal_only() {
             return;

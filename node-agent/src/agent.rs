@@ -168,7 +168,9 @@ impl Agent {
                 self.act(action, spec, observed, taken_at, &mut state).await;
                 continue;
             }
-            let next = self.sleep(spec, &observed, state.last_action_at, &shutdown).await;
+            let next = self
+                .sleep(spec, &observed, state.last_action_at, &shutdown)
+                .await;
             if next.is_break() {
                 return;
             }
@@ -194,7 +196,9 @@ impl Agent {
         // A successful change ends with a proof, which the next turn need not repeat.
         let proven_now = &self.ledger.record().proven;
         if changes_running_kong && *proven_now != observed.proven {
-            state.proof_cache.record_proof(&observed.kong, proven_now.clone());
+            state
+                .proof_cache
+                .record_proof(&observed.kong, proven_now.clone());
         }
         if can_reuse_observation {
             state.cached_observation = Some(TimedObservation {

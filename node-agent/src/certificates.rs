@@ -137,7 +137,8 @@ impl Certificates {
             network,
         };
 
-        let Err(unusable_certificate) = certificates.check_belongs_to_installation(config, nonce) else {
+        let Err(unusable_certificate) = certificates.check_belongs_to_installation(config, nonce)
+        else {
             // The stored certificate is usable. Keep the token in case the cluster rejects it.
             if let Ok(Some(token)) = read_join_token(config) {
                 *certificates.unused_token.lock() = Some(credentials(token));
@@ -153,7 +154,8 @@ impl Certificates {
 
         // With neither a usable certificate nor a token, the node can only work without TLS.
         let has_former_certificate = certificates.keys.can_serve();
-        let uses_tls = has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url));
+        let uses_tls =
+            has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url));
         if uses_tls {
             return Err(unusable_certificate);
         }

@@ -76,10 +76,11 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
     Directory::write(&container.directory.kong_conf(), container.kong.conf_text())?;
 
     // Get the plugins, and add them to the copy of kong.conf.
-    let boot_outcome = match pass_boot_gate(&container.config, &container.gate, &mut signals).await? {
-        GateEnd::Passed(boot_outcome) => boot_outcome,
-        GateEnd::Interrupted(signal) => return Ok(signal_exit_code(signal.as_raw())),
-    };
+    let boot_outcome =
+        match pass_boot_gate(&container.config, &container.gate, &mut signals).await? {
+            GateEnd::Passed(boot_outcome) => boot_outcome,
+            GateEnd::Interrupted(signal) => return Ok(signal_exit_code(signal.as_raw())),
+        };
 
     if container.is_node {
         container.run_node(&boot_outcome, options, signals).await
@@ -192,10 +193,7 @@ impl<'a> Container<'a> {
         Ok(exit.code)
     }
 
-    fn start_supervisor(
-        &self,
-        options: &Options,
-    ) -> Result<Supervisor, Fault> {
+    fn start_supervisor(&self, options: &Options) -> Result<Supervisor, Fault> {
         let Self {
             kong,
             directory,
@@ -204,7 +202,13 @@ impl<'a> Container<'a> {
         } = self;
         Directory::write(&directory.agent_config(), self.agent_toml.as_bytes())?;
         let agent = AgentProcess::new(directory, config, kong.moved_variables(), options.log_json)?;
-        Supervisor::start(self.build_command()?, agent, config, self.prefix.clone(), directory)
+        Supervisor::start(
+            self.build_command()?,
+            agent,
+            config,
+            self.prefix.clone(),
+            directory,
+        )
     }
 
     /// Builds the user's command, with the settings of the edited kong.conf and without the join

@@ -50,7 +50,11 @@ pub fn ensure_loaded_everywhere(
             .map(|(id, _)| id.as_str())
             .collect();
         if !nodes_without_plugin.is_empty() {
-            return Err(not_loaded(plugin, &join_names(&nodes_without_plugin), group));
+            return Err(not_loaded(
+                plugin,
+                &join_names(&nodes_without_plugin),
+                group,
+            ));
         }
         // A plugin is suspended while it is being installed for the first time, or being removed.
         if is_suspended(sources.state, record, plugin.as_str()) {

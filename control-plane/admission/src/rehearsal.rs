@@ -118,8 +118,10 @@ fn ensure_rehearsal_can_begin(
     }
     let group = &operation.group;
     if sources.state.is_group_held(group) {
-        return Err(cannot_rehearse(operation, &format!("group {group} is held"))
-            .hint(format!("when that is over: kctl group unhold {group}")));
+        return Err(
+            cannot_rehearse(operation, &format!("group {group} is held"))
+                .hint(format!("when that is over: kctl group unhold {group}")),
+        );
     }
     Ok(())
 }

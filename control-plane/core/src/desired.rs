@@ -18,11 +18,11 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
 use kctl_shared::spec::{Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy};
 
+use self::plugin::{installed_release, plugin_spec};
+use self::tasks::{choose_entity_task, config_task};
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{Accepted, Operation, StepKind};
 use crate::state::{find_conflict, leftovers};
-use self::plugin::{installed_release, plugin_spec};
-use self::tasks::{choose_entity_task, config_task};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {

@@ -25,7 +25,9 @@ use tokio::sync::watch;
 
 use crate::StateAtIndex;
 use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
-use crate::types::{Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{
+    Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+};
 use agent_updates::{AgentInputs, WakeRule};
 
 pub use agent_updates::AgentUpdates;
@@ -260,7 +262,10 @@ impl StateMachine {
 
     /// Replaces the stored snapshot, unless that is newer.
     pub(super) fn save_snapshot(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-        let _snapshot_lock = self.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _snapshot_lock = self
+            .snapshot_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         snapshots::save(&*self.disk, meta, body)
     }
 }
@@ -324,7 +329,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let _snapshot_lock = self.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _snapshot_lock = self
+            .snapshot_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         Ok(snapshots::load(&*self.disk)?.map(|(head, body)| Snapshot {
             meta: head.meta,
             snapshot: body,

@@ -246,7 +246,10 @@ fn create_record(disk: &dyn Disk, started_empty: bool) -> Result<RosterRecord, F
         // A log without a roster comes from an older build or from a restore.
         UNNAMED
     };
-    let record = RosterRecord { own, ..RosterRecord::default() };
+    let record = RosterRecord {
+        own,
+        ..RosterRecord::default()
+    };
     save(disk, &record)?;
     Ok(record)
 }

@@ -153,13 +153,13 @@ pub(super) fn encode_response<T: Serialize>(
 }
 
 async fn receive_snapshot_body(stream: &mut Streaming<pb::Envelope>) -> Result<Vec<u8>, Status> {
-        let mut body = Vec::new();
-        while let Some(piece) = stream.message().await? {
-            if body.len() + piece.payload.len() > MAX_SNAPSHOT {
-                return Err(Status::resource_exhausted("the snapshot is too large"));
-            }
-            body.extend_from_slice(&piece.payload);
+    let mut body = Vec::new();
+    while let Some(piece) = stream.message().await? {
+        if body.len() + piece.payload.len() > MAX_SNAPSHOT {
+            return Err(Status::resource_exhausted("the snapshot is too large"));
         }
+        body.extend_from_slice(&piece.payload);
+    }
     Ok(body)
 }
 

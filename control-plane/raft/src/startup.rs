@@ -51,7 +51,12 @@ impl Consensus {
         disks: &dyn Disks,
         dialer: Dialer,
     ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
-        let RaftParts { machine, log, raft_config, roster } = RaftParts::open(&config, disks)?;
+        let RaftParts {
+            machine,
+            log,
+            raft_config,
+            roster,
+        } = RaftParts::open(&config, disks)?;
         let last_index_at_start = log.last_index();
 
         // Start openraft. Incoming messages wait until the roster lets this member take part.
@@ -159,7 +164,12 @@ impl RaftParts {
             config.id,
             log.is_empty(),
         )?);
-        Ok(Self { machine, log, raft_config, roster })
+        Ok(Self {
+            machine,
+            log,
+            raft_config,
+            roster,
+        })
     }
 }
 

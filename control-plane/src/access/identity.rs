@@ -25,7 +25,9 @@ use std::time::Duration;
 use kctl_core::state::Command;
 use kctl_core::state::access::{AccessChange, SealedAuthority};
 use kctl_net::network::Network;
-use kctl_net::tls::{self, Authority, Keys, Material, fingerprint, join_token, read, write_private};
+use kctl_net::tls::{
+    self, Authority, Keys, Material, fingerprint, join_token, read, write_private,
+};
 use kctl_raft::Consensus;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;

@@ -96,7 +96,8 @@ impl Api {
 
     /// The PEM certificates of the authorities in the replicated state.
     fn trusted_authorities(&self) -> String {
-        self.consensus.with_state(|state| state.access.trusted_authorities())
+        self.consensus
+            .with_state(|state| state.access.trusted_authorities())
     }
 
     /// The authority that issues certificates.

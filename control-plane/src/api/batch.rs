@@ -145,7 +145,9 @@ impl Api {
         decisions: Vec<Decision>,
         dry_run: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
-        let is_retry = decisions.iter().any(|decision| matches!(decision, Decision::Known(_)));
+        let is_retry = decisions
+            .iter()
+            .any(|decision| matches!(decision, Decision::Known(_)));
         let (parts, new_operations) = self.admit_parts(&batch, decisions).await;
         if !new_operations.is_empty() {
             // A true retry has no new operations, because all parts of a batch start together.

@@ -110,7 +110,11 @@ impl Api {
 
         let members = self.find_members_not_certified_by(newest_pem).await?;
         let nodes = self.find_nodes_not_certified_by(newest, force);
-        Ok(members.iter().chain(&nodes).map(ToString::to_string).collect())
+        Ok(members
+            .iter()
+            .chain(&nodes)
+            .map(ToString::to_string)
+            .collect())
     }
 
     /// Dials each member while trusting only this authority, and returns those where that fails.

@@ -176,7 +176,10 @@ impl Api {
             let Some(node) = unasked_nodes.next() else {
                 break;
             };
-            match self.ask_node(node, bytes.clone(), question.time_limit()).await {
+            match self
+                .ask_node(node, bytes.clone(), question.time_limit())
+                .await
+            {
                 Ok(mut answer) => {
                     if question.in_files && is_valid_change(&answer) {
                         let other_nodes = unasked_nodes.collect();

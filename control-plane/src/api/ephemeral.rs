@@ -103,7 +103,9 @@ fn check_join_token(
 ) -> Result<(), Fault> {
     if token.is_empty() {
         let message = format!("node {node} needs a token to get its plugins");
-        let create_token = SuggestedCommand::new("node token").arg("create").explicit_group(group);
+        let create_token = SuggestedCommand::new("node token")
+            .arg("create")
+            .explicit_group(group);
         return Err(Fault::new(Code::JOIN_TOKEN_REQUIRED, message).hint(create_token));
     }
     let token: Token = token.parse()?;

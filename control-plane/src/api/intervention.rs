@@ -105,7 +105,8 @@ impl Api {
         let view = if batch.is_empty() {
             self.intervene_in_one(request, &intervention).await?
         } else {
-            self.intervene_in_batch(batch, request, &intervention).await?
+            self.intervene_in_batch(batch, request, &intervention)
+                .await?
         };
         Ok(Response::new(view))
     }

@@ -33,7 +33,11 @@ impl Api {
             .iter()
             .map(|node| request::parse_node(node))
             .collect::<Result<_, _>>()?;
-        let has_one_selection = if request.all_nodes { named.is_empty() } else { !named.is_empty() };
+        let has_one_selection = if request.all_nodes {
+            named.is_empty()
+        } else {
+            !named.is_empty()
+        };
         if !has_one_selection {
             return Err(Fault::new(
                 Code::TARGET_REQUIRED,

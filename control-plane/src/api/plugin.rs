@@ -49,12 +49,15 @@ impl Api {
             ..
         } = operation;
         let no_new_signature = "";
-        self.publisher.view(|sources| match sources.state.releases.get(release) {
-            None => false,
-            // A release that only dry runs have uploaded or used does not count.
-            Some(record) if record.provisional => false,
-            Some(_) => ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok(),
-        })
+        self.publisher
+            .view(|sources| match sources.state.releases.get(release) {
+                None => false,
+                // A release that only dry runs have uploaded or used does not count.
+                Some(record) if record.provisional => false,
+                Some(_) => {
+                    ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
+                }
+            })
     }
 
     async fn dry_run_operation(
@@ -115,7 +118,11 @@ impl Api {
     ///
     /// A response usually derives this from the stored release. A dry run may not have uploaded
     /// one, so this reads the request instead.
-    fn warn_of_go_plugin(&self, request: &v1::InstallRequest, decision: &Decision) -> Option<String> {
+    fn warn_of_go_plugin(
+        &self,
+        request: &v1::InstallRequest,
+        decision: &Decision,
+    ) -> Option<String> {
         // Only a plugin in Go is built for CPU architectures.
         let is_in_go = !request.architectures.is_empty();
         match decision {

@@ -62,11 +62,7 @@ pub fn hosts_for(
     let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
     for host in own_names.into_iter().chain([listen.ip().to_string()]) {
         let is_ipv6 = host.contains(':');
-        let host = if is_ipv6 {
-            format!("[{host}]")
-        } else {
-            host
-        };
+        let host = if is_ipv6 { format!("[{host}]") } else { host };
         if !hosts.contains(&host) {
             hosts.push(host);
         }

@@ -197,9 +197,15 @@ fn build_operation(
     let (access, security) = if rule.open {
         ("Needs no credentials.".to_owned(), json!([]))
     } else if let Some(role) = rule.role {
-        (format!("Needs the role `{role}`."), json!([{ "token": [] }]))
+        (
+            format!("Needs the role `{role}`."),
+            json!([{ "token": [] }]),
+        )
     } else {
-        ("Needs the client certificate of a node.".to_owned(), json!([]))
+        (
+            "Needs the client certificate of a node.".to_owned(),
+            json!([]),
+        )
     };
     let error = json!({ "$ref": "#/components/responses/Error" });
     json!({

@@ -17,7 +17,9 @@ mod solver;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{KnownKong, OtherRelease, Package, RockContents};
-use kctl_rocks::{KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name};
+use kctl_rocks::{
+    KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name,
+};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 

@@ -84,7 +84,11 @@ fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, change: ConfCha
     let dry_run = edit_args.dry_run;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);
-    let file = read(args, grammar, &format!("{verb} {}", edit_args.names.join(" ")))?;
+    let file = read(
+        args,
+        grammar,
+        &format!("{verb} {}", edit_args.names.join(" ")),
+    )?;
     ignored_lines::ensure_list_is_read(args, &file.conf, plugins_key(grammar))?;
     names::ensure_not_only_bundled(args, &file.conf, &change.remove)?;
 

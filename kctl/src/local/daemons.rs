@@ -195,7 +195,11 @@ impl Daemons {
 
 /// Starts the member. It is never stopped, and ends with the process. That loses nothing, because
 /// it syncs each write to disk before it acknowledges it.
-fn spawn_member(config: MemberConfig, network: Arc<InProcess>, failure_sender: watch::Sender<Option<Fault>>) -> Result<(), Fault> {
+fn spawn_member(
+    config: MemberConfig,
+    network: Arc<InProcess>,
+    failure_sender: watch::Sender<Option<Fault>>,
+) -> Result<(), Fault> {
     let ports = ports::Ports {
         network,
         ..ports::Ports::default()

@@ -120,7 +120,8 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     }
 
     let is_used = root.join("state").exists();
-    let is_only_parent_exposed = metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0);
+    let is_only_parent_exposed =
+        metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0);
     // Only warn: Kong already loads plugins from here, and the user must be able to remove them.
     if is_used && is_only_parent_exposed {
         eprintln!(
@@ -336,7 +337,10 @@ fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowA
         }
         Command::Plugin(PluginCommand::Remove(args)) => {
             let removal = &mut args.removal;
-            let key = format!("remove {:?} {:?} {:?}", removal.names, args.step, removal.rollout);
+            let key = format!(
+                "remove {:?} {:?} {:?}",
+                removal.names, args.step, removal.rollout
+            );
             Some((key, &mut removal.flow))
         }
         Command::Config(ConfigCommand::Undo(args)) => {

@@ -97,7 +97,10 @@ impl<'a> CommandLine<'a> {
     fn ensure_takes_paths_without_local(&self) -> Outcome {
         match (self.noun, self.verb) {
             ("doctor" | "conf", _) | ("node", "init") => Ok(()),
-            _ => Err(usage_error("--conf and --prefix need --local", "add --local, or leave them out")),
+            _ => Err(usage_error(
+                "--conf and --prefix need --local",
+                "add --local, or leave them out",
+            )),
         }
     }
 

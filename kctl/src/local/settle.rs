@@ -16,7 +16,9 @@ use kctl_kong_adapter::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};
-use kctl_shared::proto::v1::{GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn};
+use kctl_shared::proto::v1::{
+    GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn,
+};
 use kctl_shared::runtime::Poller;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_shared::word::{Tone, mark};
@@ -142,7 +144,10 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     }
     let poller = Poller::every(POLL_INTERVAL);
     let is_done = || !gateway.is_changing() && !gateway.has_migrations_to_finish();
-    let is_done_in_time = poller.for_at_most(MIGRATIONS_START_TIMEOUT).until(is_done).await;
+    let is_done_in_time = poller
+        .for_at_most(MIGRATIONS_START_TIMEOUT)
+        .until(is_done)
+        .await;
     if !is_done_in_time {
         // Give up on migrations that have not begun, but never interrupt one that runs.
         poller.until(|| !gateway.is_changing()).await;
@@ -180,7 +185,9 @@ pub fn is_unfinished(view: &StatusView) -> bool {
 }
 
 fn has_unfinished_config_change(view: &StatusView) -> bool {
-    view.groups.iter().any(|group| group.configs_waiting.is_some())
+    view.groups
+        .iter()
+        .any(|group| group.configs_waiting.is_some())
 }
 
 /// Whether something is in progress that ends by itself.
@@ -195,7 +202,11 @@ pub fn is_working(view: &StatusView) -> bool {
         .iter()
         .filter_map(|group| group.configs_waiting.as_ref())
         .any(ends_by_itself);
-    let is_agent_busy = view.nodes.iter().flat_map(|node| &node.plugins).any(is_being_changed);
+    let is_agent_busy = view
+        .nodes
+        .iter()
+        .flat_map(|node| &node.plugins)
+        .any(is_being_changed);
     operation_advances || configs_advance || is_agent_busy
 }
 

@@ -129,7 +129,8 @@ fn rate_pause(line: &str, fitting: &Range<usize>, at: usize) -> Pause {
 
 /// Breaks after the last argument that fits, or else after the first one.
 fn break_command(line: &str, fitting: Range<usize>, command: &Range<usize>) -> Option<Break> {
-    let mut outside_quotes = list_word_ends(line, fitting.start).filter(|&at| !is_inside_quotes(line, command, at));
+    let mut outside_quotes =
+        list_word_ends(line, fitting.start).filter(|&at| !is_inside_quotes(line, command, at));
     let last_fitting = outside_quotes
         .clone()
         .take_while(|at| at + BACKSLASH.len() <= fitting.end)

@@ -117,8 +117,7 @@ impl BatchLines {
 
     /// The titles of the steps that some running operation has not ended yet.
     fn list_open_step_titles(&self) -> BTreeSet<String> {
-        self
-            .by_plugin
+        self.by_plugin
             .values()
             .filter(|operation| !is_done(&operation.view))
             .flat_map(|operation| &operation.view.steps)
@@ -146,7 +145,9 @@ impl BatchLines {
                 waits.retain(|wait| self.throttle.should_print_update(&stage, wait));
                 lines.extend(describe_waits(plugin, &waits));
             } else if self.throttle.should_print(&stage, &code, OTHER_PLUGINS) {
-                lines.push(format!("more plugins wait on {reason}: kctl status -o wide"));
+                lines.push(format!(
+                    "more plugins wait on {reason}: kctl status -o wide"
+                ));
             }
         }
         lines
@@ -155,7 +156,10 @@ impl BatchLines {
     /// The first few plugins that meet an obstacle get a line each, because its cure may differ.
     /// Returns whether this plugin is one of them.
     fn claim_own_line(&mut self, plugin: &str, obstacle: &str) -> bool {
-        let plugins = self.named_by_obstacle.entry(obstacle.to_owned()).or_default();
+        let plugins = self
+            .named_by_obstacle
+            .entry(obstacle.to_owned())
+            .or_default();
         let has_room = !is_many(plugins.len() + 1);
         if has_room {
             plugins.insert(plugin.to_owned());

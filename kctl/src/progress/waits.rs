@@ -93,7 +93,11 @@ impl WaitThrottle {
     /// Returns whether the message is new. Digits do not count, because they may be a counter.
     fn record_message(&mut self, stage: &str, reason: &Code, message: &str) -> bool {
         let without_digits = message.replace(|c: char| c.is_ascii_digit(), "");
-        self.printed.insert(PrintedWait::new(stage, reason, Detail::Message(without_digits)))
+        self.printed.insert(PrintedWait::new(
+            stage,
+            reason,
+            Detail::Message(without_digits),
+        ))
     }
 
     /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each

@@ -51,7 +51,10 @@ impl Host {
             return Err(invalid_address(text, "is not the address of one machine"));
         }
         if matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
-            return Err(invalid_address(text, "is a link-local address, which a URL cannot name"));
+            return Err(invalid_address(
+                text,
+                "is a link-local address, which a URL cannot name",
+            ));
         }
         Ok(Self::Ip(ip))
     }

@@ -276,7 +276,12 @@ impl Plan {
         self.steps.push(Step::Await(service));
     }
 
-    fn add_systemd_steps(&mut self, units: &BTreeMap<Service, Unit>, service: Service, is_running: bool) {
+    fn add_systemd_steps(
+        &mut self,
+        units: &BTreeMap<Service, Unit>,
+        service: Service,
+        is_running: bool,
+    ) {
         let writes_files = self
             .steps
             .iter()

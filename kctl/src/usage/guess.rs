@@ -31,7 +31,9 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
     let command_path = path_of(line.find_command(root));
     match error.kind() {
         ErrorKind::InvalidSubcommand => guess_command(root, line, command_path.len() + 1),
-        ErrorKind::UnknownArgument => guess_arguments(root, line, &command_path, &find_rejected(error)?),
+        ErrorKind::UnknownArgument => {
+            guess_arguments(root, line, &command_path, &find_rejected(error)?)
+        }
         // clap takes `--version 1.2` for its own flag, and finds too many values in
         // `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => {
@@ -85,7 +87,12 @@ fn advise_on_missing_feature(root: &Command, line: &Line) -> Option<&'static str
 }
 
 /// For a line whose command, `command_path`, does not take the argument `rejected`.
-fn guess_arguments(root: &Command, line: &Line, command_path: &[&str], rejected: &str) -> Option<Guess> {
+fn guess_arguments(
+    root: &Command,
+    line: &Line,
+    command_path: &[&str],
+    rejected: &str,
+) -> Option<Guess> {
     let mistake = format!("unexpected argument `{}`", rejected.escape_debug());
     if let Some(advice) = find_alternative(rejected) {
         return Some(Guess::Advise(format!("{mistake}\n  {advice}")));

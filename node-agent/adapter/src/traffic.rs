@@ -75,8 +75,7 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
-        let inputs =
-            sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
+        let inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
         if has_crash_of_present_worker(&sample) {
@@ -165,7 +164,9 @@ impl Kong {
             return;
         }
 
-        let previous_workers = previous.map(|set| set.workers.as_slice()).unwrap_or_default();
+        let previous_workers = previous
+            .map(|set| set.workers.as_slice())
+            .unwrap_or_default();
         let new_workers = current
             .workers
             .iter()

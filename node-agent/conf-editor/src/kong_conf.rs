@@ -229,7 +229,9 @@ impl KongConf {
         let has_lua_path = edited.link_dir(managed_path) == change.link_dir
             && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
         let has_nginx = match &change.nginx {
-            Some(wanted) => wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx(),
+            Some(wanted) => {
+                wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx()
+            }
             None => true,
         };
         let keeps_the_rest = edited.parsed.sections == self.parsed.sections

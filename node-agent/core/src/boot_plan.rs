@@ -55,7 +55,12 @@ pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> B
 }
 
 /// The release that Kong should load, if any. Adds a note if that is not what the spec says.
-fn choose_release<'a>(plugin: &PluginName, plugin_spec: &'a PluginSpec, ledger: &'a LedgerState, notes: &mut Vec<String>) -> Option<&'a ReleaseRef> {
+fn choose_release<'a>(
+    plugin: &PluginName,
+    plugin_spec: &'a PluginSpec,
+    ledger: &'a LedgerState,
+    notes: &mut Vec<String>,
+) -> Option<&'a ReleaseRef> {
     // A grant identifies one request of the control plane, so older failures do not count.
     let failure = ledger.attempts.failure(plugin, plugin_spec.grant);
     match (&plugin_spec.enabled, failure) {

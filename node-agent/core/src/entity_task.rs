@@ -30,7 +30,10 @@ pub fn unrecorded_entities<'a>(
 
 /// Ids to re-create. An existing entity with such an id stays unchanged.
 pub fn missing_ids(task: &EntityTask, scanned_entities: &[Entity]) -> BTreeSet<String> {
-    let existing_ids: BTreeSet<_> = scanned_entities.iter().map(|entity| entity.id.as_str()).collect();
+    let existing_ids: BTreeSet<_> = scanned_entities
+        .iter()
+        .map(|entity| entity.id.as_str())
+        .collect();
     task.attach
         .iter()
         .filter(|id| !existing_ids.contains(id.as_str()))
@@ -40,7 +43,11 @@ pub fn missing_ids(task: &EntityTask, scanned_entities: &[Entity]) -> BTreeSet<S
 
 /// Adds a complete scan to the report. Entities that the same round has deleted still count as
 /// found. `saved` is the digest of the copies that the round has saved, if it saved any.
-pub fn record_scan(report: &mut EntityReport, scanned_entities: Vec<Entity>, saved: Option<Digest>) {
+pub fn record_scan(
+    report: &mut EntityReport,
+    scanned_entities: Vec<Entity>,
+    saved: Option<Digest>,
+) {
     report.scans += 1;
     report.empty_in_a_row = if scanned_entities.is_empty() {
         report.empty_in_a_row + 1

@@ -7,10 +7,15 @@ mod entities;
 mod runtime;
 mod traffic;
 
-pub use changes::{Changes, ConfigCheck, ConfigChecks, EnactError, Intent, Preflight, Progress, Rehearsal, RehearsalReports};
+pub use changes::{
+    Changes, ConfigCheck, ConfigChecks, EnactError, Intent, Preflight, Progress, Rehearsal,
+    RehearsalReports,
+};
 pub use entities::{Configurations, Entities, POSTED_CONFIG_NAME};
 pub use runtime::{KongObservation, Runtime};
-pub use traffic::{Answers, Crash, LogHistory, Pace, RouteSets, ServerExit, Traffic, TrafficSample, UncaughtError};
+pub use traffic::{
+    Answers, Crash, LogHistory, Pace, RouteSets, ServerExit, Traffic, TrafficSample, UncaughtError,
+};
 
 /// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for
 /// each.

@@ -189,11 +189,12 @@ impl LedgerState {
 
     /// A plugin is no longer held once the cluster wants something else for it.
     fn end_superseded_holds(&mut self, spec: &NodeSpec) {
-        self.held.retain(|plugin, enabled_when_held| match spec.plugins.get(plugin) {
-            Some(plugin_spec) => plugin_spec.enabled == *enabled_when_held,
-            // The cluster has made no decision about this plugin.
-            None => true,
-        });
+        self.held
+            .retain(|plugin, enabled_when_held| match spec.plugins.get(plugin) {
+                Some(plugin_spec) => plugin_spec.enabled == *enabled_when_held,
+                // The cluster has made no decision about this plugin.
+                None => true,
+            });
     }
 
     fn manage_enabled_plugins(&mut self, spec: &NodeSpec) {

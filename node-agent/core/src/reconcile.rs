@@ -139,7 +139,10 @@ fn plan_plugin_actions(
             now,
         })
         .collect();
-    let DueSteps { immediate_actions, mut awaiting_reload } = collect_due_steps(&planners, spec, observed);
+    let DueSteps {
+        immediate_actions,
+        mut awaiting_reload,
+    } = collect_due_steps(&planners, spec, observed);
     let mut actions = preflights::merge(immediate_actions, observed, attempts);
 
     // A rescue gets a reload of its own, so that no other change can make it fail.
@@ -178,7 +181,11 @@ struct DueSteps<'a> {
     awaiting_reload: Vec<&'a PluginPlanner<'a>>,
 }
 
-fn collect_due_steps<'a>(planners: &'a [PluginPlanner<'a>], spec: &NodeSpec, observed: &NodeObservation) -> DueSteps<'a> {
+fn collect_due_steps<'a>(
+    planners: &'a [PluginPlanner<'a>],
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) -> DueSteps<'a> {
     let mut immediate_actions = Vec::new();
     let mut awaiting_reload = Vec::new();
     for planner in planners {
@@ -193,7 +200,10 @@ fn collect_due_steps<'a>(planners: &'a [PluginPlanner<'a>], spec: &NodeSpec, obs
     retain_unblocked(&mut awaiting_reload, spec, observed);
     // A preflight that also sends test requests (a rehearsal) is slow, so rollbacks go before it.
     rehearsals::postpone_for_way_back(&mut immediate_actions, &awaiting_reload, spec);
-    DueSteps { immediate_actions, awaiting_reload }
+    DueSteps {
+        immediate_actions,
+        awaiting_reload,
+    }
 }
 
 /// A worker from before the last reload may still load from a directory that is otherwise unused.
@@ -225,7 +235,9 @@ fn with_companions(
     observed: &NodeObservation,
 ) -> Option<Action> {
     let (plugin, wanted, choice) = match &mut action {
-        Action::Preflight { plugins, wanted, .. } => {
+        Action::Preflight {
+            plugins, wanted, ..
+        } => {
             // Preflights are merged later, so this one still has a single plugin.
             (plugins.keys().next()?, wanted, Choice::Staged)
         }

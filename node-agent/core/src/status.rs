@@ -98,7 +98,8 @@ fn check_drain_hooks(spec: &NodeSpec, observed: &NodeObservation) -> Option<Fail
     let should_leave_load_balancer = spec.hold.is_some_and(|hold| hold.drain);
     let has_drain_hooks = observed.policy.drains;
     if should_leave_load_balancer && !has_drain_hooks {
-        let message = "this node has no commands for draining: add [hooks] to its agent's configuration";
+        let message =
+            "this node has no commands for draining: add [hooks] to its agent's configuration";
         return Some(Failure::new(Code::NO_DRAIN_HOOK, message));
     }
     None

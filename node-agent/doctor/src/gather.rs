@@ -205,7 +205,9 @@ fn describe_conf(
 ) -> Conf {
     let file = &settings.file;
     let better_matches = env
-        .map(|env| other_confs::find_better_matches(&location.conf, &file.conf.to_map(), env, grammar))
+        .map(|env| {
+            other_confs::find_better_matches(&location.conf, &file.conf.to_map(), env, grammar)
+        })
         .unwrap_or_default();
     let is_newer_than_prepared = env.is_some_and(|env| file.modified > env.modified);
     let (lines, lua_path) = match grammar {

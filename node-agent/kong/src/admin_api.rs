@@ -222,7 +222,9 @@ impl AdminApi {
             }
         })
         .await?;
-        entities_by_plugin.iter_mut().for_each(|entities| entities.sort());
+        entities_by_plugin
+            .iter_mut()
+            .for_each(|entities| entities.sort());
         Ok(entities_by_plugin)
     }
 

@@ -173,13 +173,17 @@ impl Scratch {
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
         let Some(node_lmdb) = find_absolute_lmdb_path(cli, conf, environment) else {
-            return self.run_command(cli, command, conf, environment, limit).await;
+            return self
+                .run_command(cli, command, conf, environment, limit)
+                .await;
         };
 
         let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
         environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
-        let output = self.run_command(cli, command, conf, &environment, limit).await?;
+        let output = self
+            .run_command(cli, command, conf, &environment, limit)
+            .await?;
 
         self.rights
             .act(|| self.replace_rendered(&scratch_lmdb, &node_lmdb))

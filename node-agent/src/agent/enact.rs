@@ -181,7 +181,10 @@ fn record_next_start(
     record.rollback_due = false;
 }
 
-pub(super) fn spec_of<'a>(spec: Option<&'a NodeSpec>, plugin: &PluginName) -> Option<&'a PluginSpec> {
+pub(super) fn spec_of<'a>(
+    spec: Option<&'a NodeSpec>,
+    plugin: &PluginName,
+) -> Option<&'a PluginSpec> {
     spec?.plugins.get(plugin)
 }
 

@@ -75,7 +75,12 @@ impl Agent {
     }
 
     /// Shows in the node's status which plugins `action` works on, and what it does first.
-    fn publish_first_step(&self, action: &Action, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+    fn publish_first_step(
+        &self,
+        action: &Action,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
         let publish_one = |plugin: &PluginName, step: StepWord| {
             self.publish(spec, observed, Some((std::slice::from_ref(plugin), step)));
         };
@@ -160,7 +165,10 @@ impl Agent {
         // A plugin that the spec does not name has no grant; its retries use the default.
         let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
         let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
-        if let Err(failure) = self.delete_files(plugin, placement, enabled, observed).await {
+        if let Err(failure) = self
+            .delete_files(plugin, placement, enabled, observed)
+            .await
+        {
             self.retry_later(plugin, grant, failure);
         }
     }

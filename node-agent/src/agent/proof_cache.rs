@@ -80,7 +80,11 @@ impl ProofCache {
     }
 
     /// The cheap check: Kong has loaded a plugin of each name. A missing one voids the last proof.
-    fn ensure_all_loaded(&mut self, proven: &WantedPlugins, kong: &KongObservation) -> Result<(), Failure> {
+    fn ensure_all_loaded(
+        &mut self,
+        proven: &WantedPlugins,
+        kong: &KongObservation,
+    ) -> Result<(), Failure> {
         let Some(loaded) = &kong.loaded else {
             return Err(kong.trouble.clone().unwrap_or_else(|| {
                 Failure::new(

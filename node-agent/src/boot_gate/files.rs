@@ -102,7 +102,11 @@ impl Files<'_> {
     }
 
     /// Asks one source after the other for the artifact. The error is that of the last source.
-    async fn download(&self, release: &ReleaseRef, shared_deadline: Option<Instant>) -> Result<Blob, String> {
+    async fn download(
+        &self,
+        release: &ReleaseRef,
+        shared_deadline: Option<Instant>,
+    ) -> Result<Blob, String> {
         let mut last_error = NO_ANSWER.to_owned();
         for source in self.sources {
             let deadline = shared_deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);

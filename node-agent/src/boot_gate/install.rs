@@ -219,7 +219,12 @@ fn record_ownership(ledger: &mut Ledger, names: Vec<PluginName>, basis: Basis<'_
 }
 
 /// Records what kong.conf lists now, so that the agent expects these plugins after Kong's start.
-fn record_next_start(ledger: &mut Ledger, wanted: &WantedPlugins, basis: Basis<'_>, config: &Config) {
+fn record_next_start(
+    ledger: &mut Ledger,
+    wanted: &WantedPlugins,
+    basis: Basis<'_>,
+    config: &Config,
+) {
     ledger.update("ledger.arranged", |record| match basis {
         Basis::Spec(spec) => boot_plan::record_arranged(record, spec, wanted, config.ephemeral),
         Basis::Fallback(_) | Basis::LastStart => record.proven = wanted.clone(),

@@ -67,7 +67,10 @@ pub(super) async fn link_and_test(
     let outcome = match next_step {
         // Set up the server processes of Go plugins, but do not start them. Kong does that when it
         // asks for the plugins, so a container that runs another command starts no server.
-        NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| LoadTest::NotNeeded),
+        NextStep::StartsKong => kong
+            .set_up_servers(wanted)
+            .await
+            .map(|()| LoadTest::NotNeeded),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
     outcome.map_err(|failure| {

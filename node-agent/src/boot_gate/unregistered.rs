@@ -52,7 +52,10 @@ struct SpecAnswer {
 
 /// Prepares a request, with the node's credentials, for each member that the node knows.
 pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
-    let Credentials { certificates, token } = choose_credentials(config, identity)?;
+    let Credentials {
+        certificates,
+        token,
+    } = choose_credentials(config, identity)?;
     let (dialer, members) = certificates.dialer_and_members(config)?;
 
     let no_spec_yet = None;
@@ -100,7 +103,10 @@ fn choose_credentials(config: &Config, identity: &Identity) -> Result<Credential
     } else {
         String::new()
     };
-    Ok(Credentials { certificates, token })
+    Ok(Credentials {
+        certificates,
+        token,
+    })
 }
 
 /// Whether there is a certificate that belongs to this installation of the agent, and is unexpired.

@@ -127,7 +127,9 @@ impl Settings {
         }
 
         let text = keys.to_string();
-        let origin = origin.as_deref().unwrap_or(Path::new("the KCTL_ variables"));
+        let origin = origin
+            .as_deref()
+            .unwrap_or(Path::new("the KCTL_ variables"));
         let config = Config {
             join_token,
             is_supervised: true,

@@ -159,7 +159,9 @@ impl Supervisor {
 
         match self.find_kong() {
             Some(tree) => {
-                self.phase = Phase::Started { last_seen: Instant::now() };
+                self.phase = Phase::Started {
+                    last_seen: Instant::now(),
+                };
                 process::signal(tree.master.pid, signal);
             }
             // Without a master there are no requests to finish. Send TERM whatever the signal was,
@@ -196,7 +198,9 @@ impl Supervisor {
         if let Phase::Cancelled(signal) = self.phase {
             process::signal(tree.master.pid, signal);
         }
-        self.phase = Phase::Started { last_seen: Instant::now() };
+        self.phase = Phase::Started {
+            last_seen: Instant::now(),
+        };
 
         if tree.is_quitting() {
             self.leave_cluster(Ending::Stopped);

@@ -111,7 +111,9 @@ impl EntityWorker {
         report.waiting = outcome.err();
         let pause = if is_nearly_over(task, &report) {
             // Hurry, but pause as long as the round took, to limit the load on the Admin API.
-            round_start.elapsed().clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
+            round_start
+                .elapsed()
+                .clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
         } else {
             SCAN_INTERVAL
         };
@@ -148,7 +150,10 @@ impl EntityWorker {
     ) -> Result<(), Failure> {
         // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
         // planes that lack the current configuration.
-        report.late = self.gateway.check_can_detach(&task.plugin, &entities_in_kong).await?;
+        report.late = self
+            .gateway
+            .check_can_detach(&task.plugin, &entities_in_kong)
+            .await?;
 
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
         // that the leader learns of these entities even if the removal is at a later step.
@@ -165,13 +170,18 @@ impl EntityWorker {
         }
 
         // Save the entities that the task does not name yet. A later round may delete them.
-        let unrecorded: Vec<_> = unrecorded_entities(task, &entities_in_kong).cloned().collect();
+        let unrecorded: Vec<_> = unrecorded_entities(task, &entities_in_kong)
+            .cloned()
+            .collect();
         let saved = if unrecorded.is_empty() {
             None
         } else {
             Some(self.save(task, unrecorded).await?)
         };
-        for entity in entities_in_kong.iter().filter(|entity| may_delete(task, entity)) {
+        for entity in entities_in_kong
+            .iter()
+            .filter(|entity| may_delete(task, entity))
+        {
             ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");

@@ -154,9 +154,17 @@ pub fn read(
 
     // A file without `select_tags` inherits those of a file that has only a header.
     let plugin_lines = entities.plugins.iter().map(|plugin| plugin.node.at);
-    header.selection.inherit_tags(&roots, plugin_lines, &mut problems);
+    header
+        .selection
+        .inherit_tags(&roots, plugin_lines, &mut problems);
 
-    let entries = read_entries(files, &entities.plugins, &header, &mut budget, &mut problems);
+    let entries = read_entries(
+        files,
+        &entities.plugins,
+        &header,
+        &mut budget,
+        &mut problems,
+    );
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }

@@ -169,7 +169,10 @@ fn walk(
                 size,
             });
         } else {
-            return Err(invalid_entry("is neither a plain file nor a directory", &path));
+            return Err(invalid_entry(
+                "is neither a plain file nor a directory",
+                &path,
+            ));
         }
     }
     Ok(())

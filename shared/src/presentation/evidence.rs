@@ -135,7 +135,10 @@ fn has_traffic_summary_of_rollback(operation: &OperationView) -> bool {
     if operation.checked.is_empty() {
         return false;
     }
-    let last_with_sentence = operation.steps.iter().rfind(|step| !step.checked.is_empty());
+    let last_with_sentence = operation
+        .steps
+        .iter()
+        .rfind(|step| !step.checked.is_empty());
     match last_with_sentence {
         Some(step) => step.name == StepKind::Restore,
         // Older control planes send the sentence only inside the step's summary.

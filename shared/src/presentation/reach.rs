@@ -169,5 +169,9 @@ fn is_counted_as_running(plugin: &PluginView, node: &NodeView) -> bool {
 }
 
 fn has_release(plugin: &PluginView, digest: &str) -> bool {
-    plugin.digest == digest || plugin.upgrade.iter().any(|release| release.digest == digest)
+    plugin.digest == digest
+        || plugin
+            .upgrade
+            .iter()
+            .any(|release| release.digest == digest)
 }

@@ -13,8 +13,8 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
-use crate::{purpose, request};
 use super::{UNSPECIFIED, undo};
+use crate::{purpose, request};
 
 /// A running operation that locks a plugin, but must not stop its undo.
 #[derive(Debug)]

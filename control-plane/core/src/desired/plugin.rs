@@ -137,7 +137,11 @@ fn apply_step(
 }
 
 /// The release that the node runs while no operation changes it.
-pub(super) fn installed_release(state: &ClusterState, plugin: &Plugin, node: &NodeId) -> Option<ReleaseRef> {
+pub(super) fn installed_release(
+    state: &ClusterState,
+    plugin: &Plugin,
+    node: &NodeId,
+) -> Option<ReleaseRef> {
     if !plugin.target.includes(node) {
         return None;
     }

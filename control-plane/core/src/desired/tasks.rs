@@ -17,13 +17,17 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::EntityTask;
 
 use crate::state::configs::suspended_plugins;
+use crate::state::entity_queue;
 use crate::state::model::{ClusterState, Group, Plugin};
 use crate::state::operation::{EntityWork, Operation};
-use crate::state::entity_queue;
 
 /// The task to write or compare the group's managed configurations. It goes to the applier, or to
 /// all nodes if each has its own declarative file.
-pub(super) fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<ConfigTask> {
+pub(super) fn config_task(
+    state: &ClusterState,
+    group: &Group,
+    node: &NodeId,
+) -> Option<ConfigTask> {
     let revision = group.configs.current()?;
     let (applier, grant) = group.configs.applier.as_ref()?;
     let is_writer = applier == node || group.configs.in_files;

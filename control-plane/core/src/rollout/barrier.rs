@@ -23,13 +23,13 @@ use kctl_shared::plural;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
 
+use self::explain::explain_wait;
 use super::node_lookup::JoinedNode;
 use super::proof::RequiredProof;
 use super::round::PlanningRound;
 use super::waiting::WaitingOn;
 use super::{clones, database, limits, next_start, preflight, rescue};
 use crate::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
-use self::explain::explain_wait;
 
 pub(crate) use self::removal::check_removal_barrier;
 

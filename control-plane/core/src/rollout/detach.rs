@@ -21,14 +21,14 @@ use kctl_shared::plural;
 use kctl_shared::spec::{EntityReport, KongRole};
 use kctl_shared::time::Timestamp;
 
+use self::assignment::plan_applier;
 use super::data_planes::{self, LaggingPlane};
 use super::fleet::AgentReport;
 use super::round::PlanningRound;
-use super::waiting::WaitingOn;
 use super::runbook;
+use super::waiting::WaitingOn;
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
-use self::assignment::plan_applier;
 
 pub(crate) use self::step::plan;
 

@@ -83,7 +83,12 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
         return None;
     }
     let failed_node = None;
-    Some(pause_or_roll_back(round, OnFailure::Rollback, failure, failed_node))
+    Some(pause_or_roll_back(
+        round,
+        OnFailure::Rollback,
+        failure,
+        failed_node,
+    ))
 }
 
 /// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.

@@ -105,7 +105,8 @@ pub fn list_changes<'a>(
             continue;
         }
         let gets_configs_of = |applier: Option<&NodeId>| {
-            is_own_group || applier.is_some_and(|applier| may_be_in_cluster(fleet, applier, cluster))
+            is_own_group
+                || applier.is_some_and(|applier| may_be_in_cluster(fleet, applier, cluster))
         };
 
         for operation in list_checked_operations(state, group) {

@@ -134,8 +134,7 @@ pub fn record_configuration(
 
     // `founding` marks the first members of a new cluster. Their log entry has no timestamp,
     // so `record_founding` writes its audit record later.
-    let is_founding =
-        state.is_new() && raft_members.values().any(|address| address.founding);
+    let is_founding = state.is_new() && raft_members.values().any(|address| address.founding);
     if !is_founding {
         let learners = raft_members.keys().filter(|id| !voters.contains(id));
         append_audit_record(

@@ -36,17 +36,15 @@ pub(super) type Request = (Vec<DiskWrite>, WriteWaiter);
 
 /// Starts the writer, and returns its queue.
 pub(super) fn start(disk: Arc<dyn Disk>) -> Result<UnboundedSender<Request>, Fault> {
-        let (writer, queue) = unbounded_channel();
-        if let Some(latency) = disk.simulated_latency() {
-            tokio::spawn(write_task(disk, queue, latency));
-        } else {
-            std::thread::Builder::new()
-                .name("raft-log".into())
-                .spawn(move || write_loop(&*disk, queue))
-                .map_err(|e| {
-                    Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}"))
-                })?;
-        }
+    let (writer, queue) = unbounded_channel();
+    if let Some(latency) = disk.simulated_latency() {
+        tokio::spawn(write_task(disk, queue, latency));
+    } else {
+        std::thread::Builder::new()
+            .name("raft-log".into())
+            .spawn(move || write_loop(&*disk, queue))
+            .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}")))?;
+    }
     Ok(writer)
 }
 

@@ -45,7 +45,10 @@ pub(super) fn save(disk: &dyn Disk, meta: &SnapshotMeta, body: &[u8]) -> io::Res
 /// Lists the writes that empty a slot.
 fn list_deletions(disk: &dyn Disk, slot: u8) -> io::Result<Vec<DiskWrite>> {
     let records = disk.scan(&slot_prefix(slot))?;
-    Ok(records.into_iter().map(|(key, _)| DiskWrite::Delete(key)).collect())
+    Ok(records
+        .into_iter()
+        .map(|(key, _)| DiskWrite::Delete(key))
+        .collect())
 }
 
 /// The slots are 0 and 1.

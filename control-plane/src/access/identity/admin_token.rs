@@ -99,7 +99,9 @@ impl MemberIdentity {
     }
 
     fn is_token_file_empty(&self) -> bool {
-        self.file(ADMIN_TOKEN_FILE).metadata().is_ok_and(|file| file.len() == 0)
+        self.file(ADMIN_TOKEN_FILE)
+            .metadata()
+            .is_ok_and(|file| file.len() == 0)
     }
 
     /// Creates and prints a one-time administrator's token in a cluster that is already secured.
@@ -110,7 +112,8 @@ impl MemberIdentity {
             id: token.id(),
             token: first_admin_record(&token, TokenOrigin::Generated),
         };
-        self.commit_generated_token(change, &token, authority_fingerprint).await
+        self.commit_generated_token(change, &token, authority_fingerprint)
+            .await
     }
 
     /// Commits a new cluster's authority and its first administrator's token. From then on, the
@@ -149,7 +152,8 @@ impl MemberIdentity {
 
         match origin {
             TokenOrigin::Generated => {
-                self.commit_generated_token(change, &token, authority_fingerprint).await
+                self.commit_generated_token(change, &token, authority_fingerprint)
+                    .await
             }
             TokenOrigin::Configured => {
                 self.commit(change).await?;

@@ -125,7 +125,10 @@ impl AgentStream {
         let now = Timestamp::now();
         let inventory = &self.api.inventory;
         let (handle, requests) = inventory.open(node, identity.boot, instance, build, now)?;
-        let authority = self.caller.certificate().map(|certificate| certificate.authority);
+        let authority = self
+            .caller
+            .certificate()
+            .map(|certificate| certificate.authority);
         inventory.record_authority(&handle.node, authority);
         inventory.ingest(&handle, status, now);
         Ok(ConnectedAgent {

@@ -81,9 +81,7 @@ impl AgentStream {
         // The agent must watch a change's routes before it makes the change. So the watches are
         // read after the spec, which makes them at least as new, and are sent before it.
         let can_read_watches = level >= Some(Level::FIVE);
-        if can_read_watches
-            && let Some(watches) = self.take_changed_watches(node, last_sent)
-        {
+        if can_read_watches && let Some(watches) = self.take_changed_watches(node, last_sent) {
             self.send(ToAgent::WatchRoutes((&watches).into())).await?;
         }
 

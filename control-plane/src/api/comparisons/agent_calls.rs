@@ -27,7 +27,10 @@ use crate::api::entities::{Chunks, bad_message, stream_chunks};
 
 impl Api {
     /// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.
-    pub(in crate::api) async fn stream_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
+    pub(in crate::api) async fn stream_configs(
+        &self,
+        work: pb::ConfigWork,
+    ) -> Result<Chunks, Fault> {
         self.confirm_leadership().await?;
         ensure_own_node(&caller()?, &work.node)?;
         let bytes = match &work.grant {

@@ -131,7 +131,10 @@ impl Api {
         if update.undo_to.is_some() {
             return Ok(());
         }
-        let plugins = comparison.changes.iter().map(|change| change.plugin.as_str());
+        let plugins = comparison
+            .changes
+            .iter()
+            .map(|change| change.plugin.as_str());
         self.publisher.view(|sources| {
             kctl_admission::configs::ensure_not_busy(sources, &update.group, plugins)
         })

@@ -24,7 +24,11 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
 impl Api {
     /// Has the agent upload a plugin that was found on the node, unless the catalogue has it, and
     /// waits for the release.
-    pub(super) async fn collect_plugin(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
+    pub(super) async fn collect_plugin(
+        &self,
+        node: &str,
+        plugin: &str,
+    ) -> Result<v1::CollectResponse, Fault> {
         let node = request::parse_node(node)?;
         let plugin = request::parse_plugin(plugin)?;
         let group = self

@@ -116,7 +116,9 @@ impl ConfigsSource {
             Ok(history) => select_drift(history, plugin),
             Err(_) => Vec::new(),
         };
-        let command = SuggestedCommand::new("config list").arg(plugin).group(group);
+        let command = SuggestedCommand::new("config list")
+            .arg(plugin)
+            .group(group);
         Configs {
             rows,
             more,
@@ -141,7 +143,11 @@ fn select_configs<'a>(list: &'a ListConfigsResponse, plugin: &str) -> Vec<&'a Co
     let (mut first, rest): (Vec<_>, Vec<_>) = list
         .configs
         .iter()
-        .filter(|view| view.config.as_ref().is_some_and(|config| config.plugin == plugin))
+        .filter(|view| {
+            view.config
+                .as_ref()
+                .is_some_and(|config| config.plugin == plugin)
+        })
         .partition(|view| needs_attention(view));
     first.extend(rest);
     first

@@ -71,7 +71,8 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .iter()
         .copied()
         .filter(|node| matches_filter(&query.state, &node.state));
-    let (nodes, paging) = Paging::paginate(sort_by_urgency(view, matching_nodes), PAGE_SIZE, request);
+    let (nodes, paging) =
+        Paging::paginate(sort_by_urgency(view, matching_nodes), PAGE_SIZE, request);
 
     let other_filters = [
         ("name", query.name.as_str()),

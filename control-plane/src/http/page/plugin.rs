@@ -133,7 +133,9 @@ impl<'a> PluginInGroup<'a> {
         history.retain(|revision| revision.group == group);
         operations.retain(|operation| operation.group == group);
         Ok(Self {
-            installed: installations.into_iter().find(|plugin| plugin.group == group),
+            installed: installations
+                .into_iter()
+                .find(|plugin| plugin.group == group),
             group,
             history,
             operations,
@@ -255,7 +257,12 @@ fn history_rows<'a>(
         };
         let undo = if may_change && can_restore(revision, subject.installed) {
             let number = revision.revision.to_string();
-            Some(link::plugin_subpage(name, group, "undo", &[("to", &number)]))
+            Some(link::plugin_subpage(
+                name,
+                group,
+                "undo",
+                &[("to", &number)],
+            ))
         } else {
             None
         };

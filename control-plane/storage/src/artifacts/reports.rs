@@ -125,7 +125,10 @@ impl Artifacts {
 
     async fn probe_level(&self, member: &MemberInfo) -> Option<Level> {
         let probe = holdings::probe_level(&self.dialer, &member.address.grpc);
-        tokio::time::timeout(ASK_TIMEOUT, probe).await.ok().flatten()
+        tokio::time::timeout(ASK_TIMEOUT, probe)
+            .await
+            .ok()
+            .flatten()
     }
 
     /// Asks every other member whether this one was removed from the cluster.

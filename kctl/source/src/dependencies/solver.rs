@@ -5,14 +5,16 @@
 //! plugins, and the `provided` rocks are those that need not be packed, such as Kong's own.
 
 use kctl_package::RockContents;
-use kctl_rocks::{Knowledge, Need, NoSolution, Provided, Requirement, RockVersion, Root, Solution, Step, solve};
+use kctl_rocks::{
+    Knowledge, Need, NoSolution, Provided, Requirement, RockVersion, Root, Solution, Step, solve,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::without_namespace;
+use crate::FetchedSources;
 use crate::releases::ClusterReleases;
 use crate::rocks::{Rock, WantedBy};
-use crate::FetchedSources;
 
 /// Whether the rocks of a solution can run beside the releases in the cluster.
 enum SolutionFit {

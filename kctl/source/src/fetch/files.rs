@@ -54,7 +54,11 @@ impl FetchedSources {
     }
 
     /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
-    pub(super) async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
+    pub(super) async fn add_file(
+        &mut self,
+        path: PathBuf,
+        server: Option<Server>,
+    ) -> Result<(), FetchError> {
         if let Some(wanted) = self.required_digest() {
             download::check_file_digest(&path, wanted)?;
         }

@@ -103,7 +103,11 @@ pub(super) fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<
 }
 
 /// Fails unless the lock lists this URL with this digest.
-pub(super) fn ensure_download_matches_lock(file: &LockFile, url: &str, sha256: Digest) -> Result<(), Fault> {
+pub(super) fn ensure_download_matches_lock(
+    file: &LockFile,
+    url: &str,
+    sha256: Digest,
+) -> Result<(), Fault> {
     let downloads = &file.lock.downloads;
     let Some(locked) = downloads.iter().find(|download| download.url == url) else {
         return Err(file.mismatch_error(&format!("it does not have {url}")));

@@ -16,7 +16,11 @@ use crate::{bundled, download};
 
 impl FetchedSources {
     /// Adds a rock by its name: downloads a plugin, or notes a library.
-    pub(super) async fn add_rock(&mut self, wanted: Requirement, role: RockRole) -> Result<(), FetchError> {
+    pub(super) async fn add_rock(
+        &mut self,
+        wanted: Requirement,
+        role: RockRole,
+    ) -> Result<(), FetchError> {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
             let hint = "a node can have only one version of a rock";

@@ -250,7 +250,9 @@ impl Member<'_> {
                 .hint("stop the process that has the port, or choose three others with --port"));
         }
         if !self.owns_ports().await? {
-            return Err(in_use.hint("stop the process that has the port, then run this command again"));
+            return Err(
+                in_use.hint("stop the process that has the port, then run this command again")
+            );
         }
         Ok(true)
     }

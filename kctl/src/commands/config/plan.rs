@@ -75,7 +75,12 @@ pub async fn make(
         configs_in_kong: &forecast.inherited,
     };
     let first_values = value_check
-        .run(&mut installs, &mut changes.options, &mut comparison, &mut warnings)
+        .run(
+            &mut installs,
+            &mut changes.options,
+            &mut comparison,
+            &mut warnings,
+        )
         .await?;
 
     if forecast.read_only && !comparison.changes.is_empty() {
@@ -170,7 +175,11 @@ impl ValueCheck<'_> {
         Ok(first_values)
     }
 
-    fn validate(&self, installs: &mut [Install], options: &mut InstallOptions) -> Outcome<Findings> {
+    fn validate(
+        &self,
+        installs: &mut [Install],
+        options: &mut InstallOptions,
+    ) -> Outcome<Findings> {
         let request = &self.compared_files.request;
         self.schemas
             .validate(self.ctx, request, self.configs_in_kong, installs, options)

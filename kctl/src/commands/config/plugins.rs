@@ -31,8 +31,8 @@ use crate::commands::plugin::install::check::{Candidate, CheckedPlugin, check_fo
 use crate::commands::plugin::install::go_server::inherit_options;
 use crate::commands::plugin::install::libraries::drop_unwanted_loaders;
 use crate::commands::plugin::install::{InstallOptions, ResolvedPlugin, resolve};
-use crate::commands::plugin::source::{Destination, NewLock};
 use crate::commands::plugin::release;
+use crate::commands::plugin::source::{Destination, NewLock};
 use crate::fail::{CliError, Outcome};
 use crate::query::group_plugins;
 use matching::{check_version, has_same_content, has_version};
@@ -107,7 +107,9 @@ impl PluginChanges {
         }
         let mut changes = Self::none(ctx, files, args, flow).await?;
 
-        let candidates = changes.collect_new_releases(ctx, &files.plugins, &args.rocks).await?;
+        let candidates = changes
+            .collect_new_releases(ctx, &files.plugins, &args.rocks)
+            .await?;
         if !candidates.is_empty() {
             changes.installs = check_for_group(ctx, candidates, &changes.options).await?;
         }
@@ -227,7 +229,11 @@ impl PluginChanges {
 
     /// Adjusts the package as an install into this group would: the files that kctl adds to load C
     /// libraries, and the options of a Go plugin's server. Only then can its digest be compared.
-    async fn adapt_to_group(&self, ctx: &CommandContext, package: Package) -> Result<Package, Fault> {
+    async fn adapt_to_group(
+        &self,
+        ctx: &CommandContext,
+        package: Package,
+    ) -> Result<Package, Fault> {
         let package = drop_unwanted_loaders(ctx, package, &self.options.request).await?;
         match self.find_current(package.plugin.as_str()) {
             Some(current) => inherit_options(ctx, package, current).await,

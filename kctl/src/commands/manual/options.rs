@@ -201,7 +201,10 @@ fn describe_meaning(arg: &Arg) -> String {
 fn describe_choice(value: &PossibleValue) -> String {
     let name = value.get_name();
     match value.get_help() {
-        Some(help) => format!("`{name}` ({})", escape_cell(&escape_markup(&help.to_string()))),
+        Some(help) => format!(
+            "`{name}` ({})",
+            escape_cell(&escape_markup(&help.to_string()))
+        ),
         None => format!("`{name}`"),
     }
 }

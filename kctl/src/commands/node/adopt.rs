@@ -93,7 +93,11 @@ pub async fn start(
 ///
 /// The files need not be installed by hand: kctl may have placed them, for example with `--local`.
 /// The response then has the `method` and the options of that install, and the adoption keeps them.
-fn build_adoption(plugin: &str, response: CollectResponse, flow: &FlowArgs) -> Outcome<InstallRequest> {
+fn build_adoption(
+    plugin: &str,
+    response: CollectResponse,
+    flow: &FlowArgs,
+) -> Outcome<InstallRequest> {
     let CollectResponse {
         digest,
         version,

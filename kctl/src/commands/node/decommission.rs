@@ -111,7 +111,9 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             Progress::Gone => return Ok(()),
             Progress::Cancelled => {
                 let message = format!("the decommission of node {} was cancelled", args.node);
-                return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
+                return Err(Fault::new(Code::SUPERSEDED, message)
+                    .hint("kctl audit")
+                    .into());
             }
         }
 
@@ -145,7 +147,10 @@ fn read_progress(view: &NodeView) -> Progress {
         return Progress::Leaving;
     }
     // A decommissioned node is still listed if its agent registered again and was rejected.
-    let is_rejected = view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED);
+    let is_rejected = view
+        .conditions
+        .iter()
+        .any(|c| c.code == Code::NODE_DECOMMISSIONED);
     if is_rejected {
         return Progress::Gone;
     }

@@ -129,7 +129,10 @@ pub async fn run(
 
 /// Finds the plugins that `--local` has installed on this Kong. The agent takes them over only if
 /// agent.toml names their directory: as the one to copy releases from, or else as its own.
-fn find_plugins_to_take_over(config: &Config, kong: &Installation) -> Result<Option<LocalPlugins>, Fault> {
+fn find_plugins_to_take_over(
+    config: &Config,
+    kong: &Installation,
+) -> Result<Option<LocalPlugins>, Fault> {
     let configured_dir = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
     let local = LocalPlugins::find(&kong.conf)?;
     Ok(local.filter(|local| local.directory.lua() == *configured_dir))

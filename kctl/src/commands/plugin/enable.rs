@@ -130,7 +130,10 @@ async fn install_on_more_nodes(
     .await
 }
 
-async fn find_nodes_with_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<BTreeSet<String>> {
+async fn find_nodes_with_release(
+    ctx: &CommandContext,
+    plugin: &PluginView,
+) -> Outcome<BTreeSet<String>> {
     let mut nodes = query::group_nodes(ctx, &plugin.group).await?;
     nodes.retain(|node| node.plugins.iter().any(|p| p.digest == plugin.digest));
     Ok(nodes.into_iter().map(|node| node.id).collect())

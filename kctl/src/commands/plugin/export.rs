@@ -119,7 +119,10 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 }
 
 /// Packs all plugins of the sources, unless an option such as `--name` is about a single plugin.
-async fn pack_sources(args: &ExportArgs, destination: &ImageDestination) -> Outcome<Vec<ResolvedPlugin>> {
+async fn pack_sources(
+    args: &ExportArgs,
+    destination: &ImageDestination,
+) -> Outcome<Vec<ResolvedPlugin>> {
     let single_plugin_option = args.source.single_plugin_option();
     let request = args.source.request_with(Options {
         takes_all_plugins: single_plugin_option.is_none(),
@@ -221,7 +224,13 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
         None => group_kongs(ctx, group).await?,
     };
     let image_has_libraries = false;
-    check::check_releases(&releases, &args.linter, &kongs, &target.image, image_has_libraries)?;
+    check::check_releases(
+        &releases,
+        &args.linter,
+        &kongs,
+        &target.image,
+        image_has_libraries,
+    )?;
     let lock = None;
     test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), lock).await
 }

@@ -116,7 +116,12 @@ pub async fn roll_out_checked(
 }
 
 /// The lock file is written only if the group has these releases, or may still get them.
-async fn should_save_lock(ctx: &CommandContext, outcome: &Outcome, group: &str, plugins: &[CheckedPlugin]) -> bool {
+async fn should_save_lock(
+    ctx: &CommandContext,
+    outcome: &Outcome,
+    group: &str,
+    plugins: &[CheckedPlugin],
+) -> bool {
     match outcome {
         Ok(()) => true,
         // A partial success ends with this error too, so ask the group what it has.
@@ -237,7 +242,12 @@ pub async fn start(
     ))
 }
 
-fn build_request(plugin: &CheckedPlugin, options: &InstallOptions, request_id: &str, dry_run: bool) -> InstallRequest {
+fn build_request(
+    plugin: &CheckedPlugin,
+    options: &InstallOptions,
+    request_id: &str,
+    dry_run: bool,
+) -> InstallRequest {
     let CheckedPlugin { package, signature } = plugin;
     InstallRequest {
         plugin: package.plugin.to_string(),

@@ -219,7 +219,10 @@ async fn collect_source_warnings(
 
 /// The plugin's newest operation in the source group, if it was for another release and has not
 /// succeeded. The group then still runs the release from before that operation.
-async fn find_failed_rollout(ctx: &CommandContext, source: &PluginView) -> Outcome<Option<OperationView>> {
+async fn find_failed_rollout(
+    ctx: &CommandContext,
+    source: &PluginView,
+) -> Outcome<Option<OperationView>> {
     let request = ListOperationsRequest {
         limit: u32::MAX,
         ..ListOperationsRequest::default()

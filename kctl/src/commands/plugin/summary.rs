@@ -92,7 +92,11 @@ fn list_traffic_facts(results: &[Success<'_>]) -> Vec<(String, String)> {
         clauses.extend(split_clauses(&view.checked).map(|clause| (clause, plugin.clone())));
     }
     let plugins_by_clause = group_by_key(clauses);
-    let clauses_by_plugins = group_by_key(plugins_by_clause.into_iter().map(|(clause, plugins)| (plugins, clause)));
+    let clauses_by_plugins = group_by_key(
+        plugins_by_clause
+            .into_iter()
+            .map(|(clause, plugins)| (plugins, clause)),
+    );
 
     let mut facts = Vec::new();
     for (plugins, clauses) in clauses_by_plugins {

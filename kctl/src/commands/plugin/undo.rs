@@ -65,9 +65,17 @@ fn find_aborted_operation(accepted: &OperationAccepted) -> Option<&OperationView
 async fn follow_abort(ctx: &CommandContext, args: &UndoArgs, aborted: &OperationView) -> Outcome {
     let name = &args.name;
     eprintln!("… aborting   {} {name}, which harms clients", aborted.kind);
-    let describe_success = |view: &OperationView| format!("✔ {name} is as before operation {}.\n", view.id);
+    let describe_success =
+        |view: &OperationView| format!("✔ {name} is as before operation {}.\n", view.id);
     let resource_name = format!("plugin/{name}");
-    follow_rollback(ctx, &aborted.id, &args.flow, &resource_name, describe_success).await
+    follow_rollback(
+        ctx,
+        &aborted.id,
+        &args.flow,
+        &resource_name,
+        describe_success,
+    )
+    .await
 }
 
 fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> String {

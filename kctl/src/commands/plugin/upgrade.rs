@@ -43,7 +43,9 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         match argument {
             (Reference::Rock(requirement), Some(plugin)) => {
                 plugins.push(plugin);
-                upgrade.add_plugin(ctx, &args.source, plugin, &requirement).await?;
+                upgrade
+                    .add_plugin(ctx, &args.source, plugin, &requirement)
+                    .await?;
             }
             // Not an installed plugin, but for example the file of a dependency.
             (reference, _) => upgrade.request.add(reference, None),
@@ -87,18 +89,29 @@ impl Upgrade {
     }
 
     /// Requests the plugin's rock, in the version of `requirement` or else in the newest.
-    async fn add_plugin(&mut self, ctx: &CommandContext, args: &SourceArgs, plugin: &PluginView, requirement: &Requirement) -> Outcome {
+    async fn add_plugin(
+        &mut self,
+        ctx: &CommandContext,
+        args: &SourceArgs,
+        plugin: &PluginView,
+        requirement: &Requirement,
+    ) -> Outcome {
         let origin = find_origin(plugin, &mut self.servers).await?;
         if let Some(version) = requirement.version() {
-            return self.add_rock(ctx, args, plugin, origin, version.clone()).await;
+            return self
+                .add_rock(ctx, args, plugin, origin, version.clone())
+                .await;
         }
 
         let newest = self.servers.choose(&Requirement::any(&origin.rock)).await?;
         if compare_with_installed(&newest.file.version, plugin).is_gt() {
-            return self.add_rock(ctx, args, plugin, origin, newest.file.version).await;
+            return self
+                .add_rock(ctx, args, plugin, origin, newest.file.version)
+                .await;
         }
 
-        self.up_to_date_lines.push(describe_up_to_date(plugin, &newest));
+        self.up_to_date_lines
+            .push(describe_up_to_date(plugin, &newest));
         // Request the installed version again, so that a new lock file still lists it.
         if let Some(version) = installed_rock_version(plugin) {
             self.add_rock(ctx, args, plugin, origin, version).await?;
@@ -106,7 +119,14 @@ impl Upgrade {
         Ok(())
     }
 
-    async fn add_rock(&mut self, ctx: &CommandContext, args: &SourceArgs, plugin: &PluginView, origin: RockOrigin, version: RockVersion) -> Outcome {
+    async fn add_rock(
+        &mut self,
+        ctx: &CommandContext,
+        args: &SourceArgs,
+        plugin: &PluginView,
+        origin: RockOrigin,
+        version: RockVersion,
+    ) -> Outcome {
         let choice = inherit_options(ctx, args, plugin, &version).await?;
         let rock = Requirement::exactly(&origin.rock, version);
         self.request.add(Reference::Rock(rock), Some(choice));
@@ -116,9 +136,13 @@ impl Upgrade {
 }
 
 fn print_up_to_date(ctx: &CommandContext, plugins: &[&PluginView], lines: &[String]) -> Outcome {
-    let names: Vec<String> = plugins.iter().map(|plugin| format!("plugin/{}", plugin.name)).collect();
+    let names: Vec<String> = plugins
+        .iter()
+        .map(|plugin| format!("plugin/{}", plugin.name))
+        .collect();
     let no_operation = None::<()>;
-    ctx.printer.print_value(&no_operation, &names.join("\n"), || lines.concat())
+    ctx.printer
+        .print_value(&no_operation, &names.join("\n"), || lines.concat())
 }
 
 fn describe_up_to_date(plugin: &PluginView, newest: &Offer) -> String {

@@ -103,7 +103,11 @@ impl<'a> Situation<'a> {
         Self::InBatch {
             batch: &operation.batch,
             phase: &operation.phase,
-            reasons_to_wait: operation.waiting_on.iter().map(|wait| &wait.reason).collect(),
+            reasons_to_wait: operation
+                .waiting_on
+                .iter()
+                .map(|wait| &wait.reason)
+                .collect(),
         }
     }
 }
@@ -112,7 +116,11 @@ impl<'a> Situation<'a> {
 fn describe_operations(printer: &Printer, view: &StatusView) -> String {
     let mut operations: Vec<_> = view.operations.iter().collect();
     operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
-    let groups = group_by_key(operations.into_iter().map(|running| (Situation::of(running, printer.format), running)));
+    let groups = group_by_key(
+        operations
+            .into_iter()
+            .map(|running| (Situation::of(running, printer.format), running)),
+    );
 
     let mut out = String::new();
     for (_, alike) in groups {

@@ -86,7 +86,9 @@ impl Kong {
         let wanted_releases: BTreeSet<_> = servers.iter().map(|server| server.digest).collect();
         let conf_homes = homes_in(conf);
         self.releases_with_servers_in(conf) == wanted_releases
-            && servers.iter().all(|server| conf_homes.contains(&server.home()))
+            && servers
+                .iter()
+                .all(|server| conf_homes.contains(&server.home()))
     }
 
     /// Warnings about servers that work, but are shared by old and new workers, or are outside the

@@ -71,10 +71,7 @@ impl Kong {
             .await?;
         self.check_posted_config_allows(prepared, names, IfBroken::Reload)
             .await?;
-        match self
-            .check_reload_preconditions(prepared, tree, names)
-            .await
-        {
+        match self.check_reload_preconditions(prepared, tree, names).await {
             // The reload may be what repairs an Admin API that does not answer.
             Err(failure) if admin_api::FAILURES.contains(&failure.code) => Ok(()),
             result => result,

@@ -146,7 +146,10 @@ impl Kong {
         // counts as late.
         let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
-            return Err(push_pending_failure(push_time, &format!("without {plugin}")));
+            return Err(push_pending_failure(
+                push_time,
+                &format!("without {plugin}"),
+            ));
         }
         self.find_late_data_planes().await
     }

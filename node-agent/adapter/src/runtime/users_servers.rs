@@ -61,7 +61,10 @@ impl Kong {
                 ..FoundServers::default()
             };
         }
-        if last_search.searched_at.is_some_and(|at| at.elapsed() < INTERVAL) {
+        if last_search
+            .searched_at
+            .is_some_and(|at| at.elapsed() < INTERVAL)
+        {
             return last_search.servers.clone();
         }
 

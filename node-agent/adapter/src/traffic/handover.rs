@@ -76,12 +76,18 @@ impl Handover {
         }
 
         logged.retain(|batch| !self.is_counted_by_metrics(batch));
-        logged.extend(scraped.into_iter().filter(|batch| self.is_after_handover(batch)));
+        logged.extend(
+            scraped
+                .into_iter()
+                .filter(|batch| self.is_after_handover(batch)),
+        );
         logged
     }
 
     fn is_counted_by_metrics(&self, logged: &Batch) -> bool {
-        logged.route.is_some_and(|key| self.ignored_in_log.contains(&key))
+        logged
+            .route
+            .is_some_and(|key| self.ignored_in_log.contains(&key))
     }
 
     /// The log has already counted the responses from before a route's handover.
@@ -134,7 +140,8 @@ impl Handover {
         let covered = add_whole_groups(routes_in_metrics.clone(), groups);
         // It is *eligible* if it also shares no route with a group that stays with the log. Such a
         // route would be counted twice.
-        let routes_in_log = resolve_groups(self.list_logged_groups_except(&covered, groups), groups);
+        let routes_in_log =
+            resolve_groups(self.list_logged_groups_except(&covered, groups), groups);
         let eligible = add_whole_groups(&routes_in_metrics - &routes_in_log, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);

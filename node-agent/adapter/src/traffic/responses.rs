@@ -129,7 +129,10 @@ impl AccessLog {
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
-        let Buffers { chunk, batch_indices } = &mut self.buffers;
+        let Buffers {
+            chunk,
+            batch_indices,
+        } = &mut self.buffers;
         // Expect as many batches as in the last sample, and leave room for a quarter more.
         let batches = Vec::with_capacity(batch_indices.len() + batch_indices.len() / 4);
         batch_indices.clear();
@@ -225,7 +228,8 @@ impl Counter<'_, '_> {
         let Some(response) = read_response(&self.log.format, line, parse_buffer) else {
             return false;
         };
-        let is_api_request = self.sharing != Sharing::Exclusive && self.is_from_api(line, &response);
+        let is_api_request =
+            self.sharing != Sharing::Exclusive && self.is_from_api(line, &response);
         if !is_api_request {
             self.count_response(&response);
         }

@@ -120,7 +120,8 @@ impl Routes {
             self.keys_with_unclear_404.clear();
         }
         self.note_crowded_watches();
-        self.crowded_watches.retain(|watch| watches.contains_key(watch));
+        self.crowded_watches
+            .retain(|watch| watches.contains_key(watch));
         let sets = self.lookups.iter_mut().map(|(watch, lookup)| {
             let set = match &mut lookup.selection {
                 Ok(selection) if selection.has_only_stream_routes() => {

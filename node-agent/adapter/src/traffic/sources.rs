@@ -254,10 +254,12 @@ impl Sources {
         let lines_without_probes = lines.saturating_sub(inputs.lines.probes.answers());
         match inputs.counted {
             Some(counted) if lack == Lack::Statuses => counted,
-            Some(counted) if self.is_buffered() => {
-                self.counter
-                    .count(counted, lines_without_probes, self.buffering.max_delay_ms(), now)
-            }
+            Some(counted) if self.is_buffered() => self.counter.count(
+                counted,
+                lines_without_probes,
+                self.buffering.max_delay_ms(),
+                now,
+            ),
             None if self.is_buffered() => lines_without_probes,
             _ => lines,
         }

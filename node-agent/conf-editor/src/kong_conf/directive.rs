@@ -215,7 +215,11 @@ impl LineEdit<'_> {
         let mut splices = self.conf.deletions(self.entry, cuts);
 
         if !self.add.is_empty() {
-            let appended = format!("{}{}", self.separator_before_new_names(), join_names(self.add));
+            let appended = format!(
+                "{}{}",
+                self.separator_before_new_names(),
+                join_names(self.add)
+            );
             let last_byte_in_line = self.entry.value_range.end - 1;
             let end_in_file = self.entry.line.file_position(last_byte_in_line) + 1;
             splices.push((end_in_file..end_in_file, appended.into_bytes()));

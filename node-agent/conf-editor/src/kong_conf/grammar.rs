@@ -159,7 +159,9 @@ fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     }
 
     let value = match comments {
-        Comments::Unescaped | Comments::WithCharacterBefore => unescape(&joined[value_range.clone()]),
+        Comments::Unescaped | Comments::WithCharacterBefore => {
+            unescape(&joined[value_range.clone()])
+        }
         // These versions have no escape for `#`.
         Comments::First | Comments::FirstButNotInLists => joined[value_range.clone()].to_vec(),
     };

@@ -151,7 +151,10 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
 }
 
 /// Fails if a wanted setting contradicts one of the user's, or another wanted one.
-fn check_conflicts(wanted: &BTreeSet<NginxSetting>, user_settings: &BTreeSet<NginxSetting>) -> Result<(), Failure> {
+fn check_conflicts(
+    wanted: &BTreeSet<NginxSetting>,
+    user_settings: &BTreeSet<NginxSetting>,
+) -> Result<(), Failure> {
     for needed in wanted {
         if let Some(existing) = user_settings
             .iter()
@@ -211,7 +214,9 @@ fn is_up_to_date(conf: &KongConf, key: &str, value: &str) -> bool {
     let [own_line] = own_lines(conf, key)[..] else {
         return false;
     };
-    let is_in_effect = conf.entry(key).is_some_and(|last| last.line.span == own_line.line.span);
+    let is_in_effect = conf
+        .entry(key)
+        .is_some_and(|last| last.line.span == own_line.line.span);
     is_in_effect && trimmed_value(own_line) == value
 }
 

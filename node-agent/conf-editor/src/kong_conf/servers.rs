@@ -178,7 +178,9 @@ pub(super) fn edit(
 }
 
 /// The names of kctl's servers for `wanted`. Fails if two plugins would share a name.
-fn unique_server_names(wanted: &BTreeMap<String, ServerSettings>) -> Result<BTreeSet<String>, Failure> {
+fn unique_server_names(
+    wanted: &BTreeMap<String, ServerSettings>,
+) -> Result<BTreeSet<String>, Failure> {
     let names: BTreeSet<String> = wanted.keys().map(|plugin| name(plugin)).collect();
     if names.len() < wanted.len() {
         let message = "two plugins in Go differ only in letter case, or in `-` and `_`; \
@@ -189,7 +191,11 @@ fn unique_server_names(wanted: &BTreeMap<String, ServerSettings>) -> Result<BTre
 }
 
 /// Changes the list [`NAMES`]. That is impossible if it comes from a vault, for example.
-fn edit_names(conf: &KongConf, old_list: &BTreeSet<String>, new_list: &BTreeSet<String>) -> Result<KongConf, Failure> {
+fn edit_names(
+    conf: &KongConf,
+    old_list: &BTreeSet<String>,
+    new_list: &BTreeSet<String>,
+) -> Result<KongConf, Failure> {
     if !conf.is_plain_text(NAMES) {
         return Err(unmanaged(NAMES));
     }
@@ -198,7 +204,10 @@ fn edit_names(conf: &KongConf, old_list: &BTreeSet<String>, new_list: &BTreeSet<
     conf.reparse(directive::edit_list(conf, NAMES, &added, &removed)?)
 }
 
-fn insert_below_names(mut conf: KongConf, lines: &BTreeMap<String, String>) -> Result<KongConf, Failure> {
+fn insert_below_names(
+    mut conf: KongConf,
+    lines: &BTreeMap<String, String>,
+) -> Result<KongConf, Failure> {
     // Each line is inserted right below the list, so insert them in reverse order.
     for (key, value) in lines.iter().rev() {
         let below = conf.entry(NAMES).map(|list| list.line.span.end);

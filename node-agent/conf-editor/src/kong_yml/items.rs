@@ -118,7 +118,10 @@ impl BlockList<'_> {
             .collect();
 
         // Insert first: that is behind all items, so their ranges stay valid.
-        let list_end = self.items.last().map_or(self.key_line.end, |item| item.line.end);
+        let list_end = self
+            .items
+            .last()
+            .map_or(self.key_line.end, |item| item.line.end);
         let extended = insert_lines(text, list_end, &lines);
         let removed_items = self.items.iter().filter(|item| remove.contains(&item.name));
         remove_ranges(&extended, removed_items.map(|item| item.line.clone()))
@@ -148,7 +151,9 @@ fn edit_flow_list(
     };
 
     // Insert first: that is behind all items, so the cuts stay valid.
-    let list_end = items.last().map_or(inside.start, |last| last.name_range.end);
+    let list_end = items
+        .last()
+        .map_or(inside.start, |last| last.name_range.end);
     let (before, after) = text.split_at(list_end);
     let extended = format!("{before}{separator}{names}{after}");
     remove_ranges(&extended, cuts.into_iter())

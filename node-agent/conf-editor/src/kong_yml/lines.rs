@@ -93,7 +93,10 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
 }
 
 /// Parses the `- name` lines below the line with the key.
-fn parse_block_list(key_line: &Line<'_>, lines_below: &[Line<'_>]) -> Result<ListNotation, Failure> {
+fn parse_block_list(
+    key_line: &Line<'_>,
+    lines_below: &[Line<'_>],
+) -> Result<ListNotation, Failure> {
     let mut items: Vec<Item> = Vec::new();
     let mut indent: Option<&str> = None;
 
@@ -161,7 +164,8 @@ fn parse_flow_list(text: &str, open: usize) -> Result<ListNotation, Failure> {
 
 /// Parses the item `text`, which ends at the position `end` of the file.
 fn parse_item(text: &str, end: usize, line: Range<usize>) -> Result<Item, Failure> {
-    let name = parse_name(text).ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
+    let name = parse_name(text)
+        .ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
     Ok(Item {
         name,
         name_range: end - text.len()..end,

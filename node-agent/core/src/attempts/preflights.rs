@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Grant, PreflightCheck, ReleaseRef};
 
+use super::{Attempt, Attempts};
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
-use super::{Attempt, Attempts};
 
 /// How many passed preflights a plugin keeps. The release to test and the one to run may differ.
 const KEPT_PASSES: usize = 2;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Grant;
 
-use crate::action::Action;
 use super::{DrainState, NodeObservation};
+use crate::action::Action;
 
 /// Whether the node still has to leave its load balancer before a reload. A rescue goes on if the
 /// hook for that has failed.
@@ -19,7 +19,10 @@ pub(super) fn must_drain_first(observed: &NodeObservation, has_rescue: bool) -> 
 }
 
 /// Plans to take the node out of its load balancer. `plugins` are the changes that wait for that.
-pub(super) fn plan_drain(observed: &NodeObservation, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
+pub(super) fn plan_drain(
+    observed: &NodeObservation,
+    plugins: BTreeMap<PluginName, Grant>,
+) -> Option<Action> {
     is_hook_due(observed, DrainState::Out).then_some(Action::Drain { plugins })
 }
 

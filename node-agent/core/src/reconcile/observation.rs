@@ -11,11 +11,11 @@ use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::Conflicts;
 use crate::gateway::KongObservation;
 use crate::next_start::NextStart;
 use crate::takeovers::Takeovers;
 use crate::wanted::WantedPlugins;
-use super::Conflicts;
 
 /// The observed state of the node.
 #[derive(Clone, Debug, Default, PartialEq)]

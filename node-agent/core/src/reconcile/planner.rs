@@ -92,10 +92,9 @@ impl PluginPlanner<'_> {
     fn plan_staging(&self) -> Option<NextStep> {
         let plugin = self.plugin;
         let grant = self.spec.grant;
-        let missing_release =
-            self.spec.staged.iter().find(|release| {
-                !self.observed.has_stored(plugin, release) || self.must_restore_files(release)
-            });
+        let missing_release = self.spec.staged.iter().find(|release| {
+            !self.observed.has_stored(plugin, release) || self.must_restore_files(release)
+        });
         if let Some(release) = missing_release {
             let release = release.clone();
             return Some(NextStep::now(Action::Fetch {

@@ -112,10 +112,9 @@ fn adds_test(spec: &NodeSpec, newer: &NodeSpec) -> bool {
         .rehearsals
         .keys()
         .any(|plugin| !spec.rehearsals.contains_key(plugin));
-    let adds_preflight = newer
-        .plugins
-        .keys()
-        .any(|plugin| release_to_test(spec, plugin).is_none() && release_to_test(newer, plugin).is_some());
+    let adds_preflight = newer.plugins.keys().any(|plugin| {
+        release_to_test(spec, plugin).is_none() && release_to_test(newer, plugin).is_some()
+    });
     adds_rehearsal || adds_preflight
 }
 

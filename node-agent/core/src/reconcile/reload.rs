@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::spec::NodeSpec;
 use kctl_shared::time::Timestamp;
 
-use crate::action::Action;
 use super::planner::PluginPlanner;
 use super::{NodeObservation, old_workers};
+use crate::action::Action;
 
 /// Drops the plugins that must wait for the workers of earlier reloads to exit. Then drops those
 /// with a companion that is not ready for the reload.

@@ -142,7 +142,9 @@ impl PluginReport<'_> {
     fn preflighted_release(&self) -> Option<&ReleaseRef> {
         let release = self.spec.preflight.as_ref()?;
         let level = reconcile::preflight_level(self.spec);
-        let has_passed = self.attempts.has_passed_under_grant(self.plugin, self.spec.grant, release, level);
+        let has_passed =
+            self.attempts
+                .has_passed_under_grant(self.plugin, self.spec.grant, release, level);
         has_passed.then_some(release)
     }
 

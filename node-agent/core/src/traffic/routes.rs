@@ -91,7 +91,9 @@ impl RouteWatch {
     /// What a report would say now. `None` while the watch has nothing to report.
     fn outline<'a>(&'a self, blind_spot: &'a Option<String>) -> Option<Outline<'a>> {
         match (blind_spot, &self.routes) {
-            (Some(cause), _) | (None, Routes::Unknown { cause }) => Some(Outline::Unknown { cause }),
+            (Some(cause), _) | (None, Routes::Unknown { cause }) => {
+                Some(Outline::Unknown { cause })
+            }
             (None, Routes::Found(set)) => Some(Outline::RouteCount(set.route_count)),
             (None, Routes::Pending) => None,
         }

@@ -102,7 +102,11 @@ impl Tally {
     /// Keeps the limits after an entry of `plugin` was added. A noisy plugin loses its own entries.
     fn evict_oldest(&mut self, plugin: &str) {
         let is_of_plugin = |error: &LuaError| error.plugin == plugin;
-        let plugin_entries = self.errors.iter().filter(|error| is_of_plugin(error)).count();
+        let plugin_entries = self
+            .errors
+            .iter()
+            .filter(|error| is_of_plugin(error))
+            .count();
         if plugin_entries > MAX_ENTRIES_PER_PLUGIN
             && let Some(oldest) = self.errors.iter().position(is_of_plugin)
         {

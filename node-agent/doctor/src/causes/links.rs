@@ -7,9 +7,11 @@
 use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 
-use crate::{Finding, Repair};
-use super::groups::{CONF_LINES, DAMAGED_FILES, GENERAL_SYMPTOMS, LOAD_ERRORS, MISSING_FILES, PLUGIN_NOT_FOUND};
+use super::groups::{
+    CONF_LINES, DAMAGED_FILES, GENERAL_SYMPTOMS, LOAD_ERRORS, MISSING_FILES, PLUGIN_NOT_FOUND,
+};
 use super::rules::is_linked_by_rule;
+use crate::{Finding, Repair};
 
 /// Whether `cause` explains `effect`.
 pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {

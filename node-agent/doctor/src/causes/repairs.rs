@@ -5,8 +5,8 @@
 
 use kctl_shared::codes::Code;
 
-use crate::{Finding, Repair, Severity};
 use super::groups::{CONF_FILE, DATABASE, EXECUTABLE, LOAD_ERRORS, PREFIX};
+use crate::{Finding, Repair, Severity};
 
 /// Drops the repairs of consequences whose cause has a repair. For example, it would be wrong to
 /// remove a plugin because its files are unreadable.

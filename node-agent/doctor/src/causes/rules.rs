@@ -2,7 +2,10 @@
 
 use kctl_shared::codes::Code;
 
-use super::groups::{CONF_FILE, CONF_LINES, DAMAGED_FILES, DATABASE, EXECUTABLE, GENERAL_SYMPTOMS, LOAD_ERRORS, MISSING_FILES, PLUGIN_NOT_FOUND, PREFIX, STUCK_CHANGE};
+use super::groups::{
+    CONF_FILE, CONF_LINES, DAMAGED_FILES, DATABASE, EXECUTABLE, GENERAL_SYMPTOMS, LOAD_ERRORS,
+    MISSING_FILES, PLUGIN_NOT_FOUND, PREFIX, STUCK_CHANGE,
+};
 
 /// Each of the `causes` explains every code in the lists of `effects`.
 struct Rule {

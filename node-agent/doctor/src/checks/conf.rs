@@ -265,7 +265,7 @@ fn report_empty_list(facts: &Facts, line: &Line, place: &str) -> Finding {
     );
     let text = format!("plugins = {}", names.join(","));
     let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
-        Finding::error(Code::PLUGINS_EMPTY, message)
-            .fix(facts.then_load(&format!("change it to `{text}`")))
-            .repair_with_consent(Repair::replace_line(line.number, text))
+    Finding::error(Code::PLUGINS_EMPTY, message)
+        .fix(facts.then_load(&format!("change it to `{text}`")))
+        .repair_with_consent(Repair::replace_line(line.number, text))
 }

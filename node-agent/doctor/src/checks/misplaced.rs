@@ -106,7 +106,12 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
 }
 
 /// The value for the setting `key`: `names`, with `replacements` in place of `wrong_name`.
-fn replace_in_list(key: &str, names: &[String], wrong_name: &str, replacements: &[String]) -> String {
+fn replace_in_list(
+    key: &str,
+    names: &[String],
+    wrong_name: &str,
+    replacements: &[String],
+) -> String {
     let mut corrected_list: Vec<&str> = Vec::new();
     for listed in names {
         if listed == wrong_name {

@@ -90,7 +90,11 @@ impl AdminApi {
     }
 
     /// Reads pages until they have cost as much as looking up the remaining references would.
-    async fn read_first_pages(&self, path: &str, search: &mut Search) -> Result<PagesRead, Failure> {
+    async fn read_first_pages(
+        &self,
+        path: &str,
+        search: &mut Search,
+    ) -> Result<PagesRead, Failure> {
         let mut page_number = 1;
         let mut offset = String::new();
         while page_number * LOOKUPS_PER_PAGE < search.unresolved.len() {

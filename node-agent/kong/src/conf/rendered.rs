@@ -145,7 +145,8 @@ impl NginxFiles {
     }
 
     fn may_differ(&self, directive: &Directive) -> bool {
-        depends_on_plugins(directive) || self.permitted.iter().any(|other| is_same(other, directive))
+        depends_on_plugins(directive)
+            || self.permitted.iter().any(|other| is_same(other, directive))
     }
 }
 

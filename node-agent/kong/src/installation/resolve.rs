@@ -190,7 +190,8 @@ fn find_plugin_directory(
     let handler = format!("kong.plugins.{plugin}.handler");
     let schema = format!("kong.plugins.{plugin}.schema");
     let linked_dir = link_dir.map(|dir| dir.join("kong/plugins").join(plugin.as_str()));
-    let handler_dir = find_module_directory(lua_path, working_dir, &handler, linked_dir.as_deref())?;
+    let handler_dir =
+        find_module_directory(lua_path, working_dir, &handler, linked_dir.as_deref())?;
     find_module_directory(lua_path, working_dir, &schema, Some(&handler_dir))
 }
 

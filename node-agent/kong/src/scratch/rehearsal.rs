@@ -181,7 +181,11 @@ impl Rehearser<'_> {
     }
 
     /// Starts a Kong, sends the requests, and stops it.
-    async fn run_and_stop(&self, setup: &Setup, schedule: &Schedule<'_>) -> Result<Run, StartError> {
+    async fn run_and_stop(
+        &self,
+        setup: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<Run, StartError> {
         let (kong, run) = self.start_and_run(setup, schedule).await?;
         kong.stop().await;
         Ok(run)

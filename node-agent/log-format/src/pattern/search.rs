@@ -52,7 +52,8 @@ impl<'a> Search<'_, 'a> {
         mut cached_anchor: Option<usize>,
     ) -> Result<(), Ambiguous> {
         while let Some(field) = fields.split_off_first() {
-            let anchor_at = cached_anchor.unwrap_or_else(|| self.pattern.length_before_anchor(text));
+            let anchor_at =
+                cached_anchor.unwrap_or_else(|| self.pattern.length_before_anchor(text));
             let max_length = field.syntax.max_length(&text[..anchor_at]);
             let length = match field.end {
                 // The anchor is `offset` bytes into the separator, which fixes the value's length.

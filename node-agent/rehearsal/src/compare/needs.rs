@@ -95,7 +95,10 @@ impl EarlierNeeds {
     /// Finds a need that has led to the same failure, or to the same change.
     pub fn recall(&self, former: Outcome, new: Outcome) -> Option<String> {
         let outcomes = Outcomes { former, new };
-        let (_, need) = self.0.iter().find(|(earlier, _)| outcomes.repeat(earlier))?;
+        let (_, need) = self
+            .0
+            .iter()
+            .find(|(earlier, _)| outcomes.repeat(earlier))?;
         Some(need.clone())
     }
 }

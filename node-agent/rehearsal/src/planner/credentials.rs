@@ -59,7 +59,11 @@ pub async fn find(
 }
 
 /// Lists the keys and usernames that the auth plugins of `routes` would read from `probe`.
-fn list_presented_keys(lookup: &Lookup<'_>, probe: &Probe, routes: &[Route]) -> BTreeSet<(Kind, String)> {
+fn list_presented_keys(
+    lookup: &Lookup<'_>,
+    probe: &Probe,
+    routes: &[Route],
+) -> BTreeSet<(Kind, String)> {
     // Only the headers and the query are read, so the scheme does not matter.
     let request = Draft::from_probe(probe, Scheme::Http);
     let mut all_keys = BTreeSet::new();

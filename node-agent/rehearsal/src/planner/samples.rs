@@ -76,7 +76,10 @@ async fn find_first_routes<'a>(
     let mut remaining_groups = VecDeque::from(groups);
     let mut searches = Vec::new();
     let mut started_count = 0;
-    while !remaining_groups.is_empty() && searches.len() < MAX_SAMPLES && started_count < MAX_SEARCHES {
+    while !remaining_groups.is_empty()
+        && searches.len() < MAX_SAMPLES
+        && started_count < MAX_SEARCHES
+    {
         // Start only as many searches as would fit if they all found a route.
         let room = MAX_SAMPLES - searches.len();
         let count = remaining_groups.len().min(room);

@@ -176,7 +176,10 @@ fn merge_methods(alternatives: Vec<Rule>) -> Vec<Rule> {
         return alternatives;
     }
     vec![Rule {
-        methods: alternatives.iter().map(|rule| rule.methods).fold(Methods::NONE, Methods::union),
+        methods: alternatives
+            .iter()
+            .map(|rule| rule.methods)
+            .fold(Methods::NONE, Methods::union),
         has_hidden_tests: alternatives.iter().any(|rule| rule.has_hidden_tests),
         ..Rule::ALWAYS
     }]

@@ -138,7 +138,9 @@ impl Selection {
 
     /// Chooses the route that gives `parts` their name: that of the least vague affected part.
     fn choose_namesake(&self, table: &RouteTable, parts: &[RouteKey]) -> Option<usize> {
-        let affected_parts = parts.iter().filter_map(|key| self.affected.get_key_value(key));
+        let affected_parts = parts
+            .iter()
+            .filter_map(|key| self.affected.get_key_value(key));
         let least_vague = affected_parts.min_by_key(|(key, part)| Vagueness {
             // A key that is no cohort's stands for a single route.
             route_count: table.cohorts.get(key).map_or(1, Vec::len),

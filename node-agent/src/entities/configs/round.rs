@@ -83,7 +83,8 @@ struct RefusalPause {
 
 impl RefusalPause {
     fn is_running(&self) -> bool {
-        self.started_at.is_some_and(|at| at.elapsed() < REFUSAL_RETRY_PAUSE)
+        self.started_at
+            .is_some_and(|at| at.elapsed() < REFUSAL_RETRY_PAUSE)
     }
 
     fn restart(&mut self) {
@@ -287,5 +288,7 @@ impl ConfigWorker {
 }
 
 fn has_new_refusal(diff: &RoundDiff, last_report: &ConfigReport) -> bool {
-    diff.refused.keys().any(|id| !last_report.refused.contains_key(id))
+    diff.refused
+        .keys()
+        .any(|id| !last_report.refused.contains_key(id))
 }

@@ -58,7 +58,9 @@ impl Packages {
                     );
                     return Err(Failure::new(Code::MODULE_CONFLICT, message));
                 }
-                providers.entry(extra.clone()).or_insert(Provider { plugin, content });
+                providers
+                    .entry(extra.clone())
+                    .or_insert(Provider { plugin, content });
                 targets_by_path
                     .entry(extra.clone())
                     .or_insert_with(|| root.join(&extra));

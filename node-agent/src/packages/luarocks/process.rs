@@ -42,8 +42,7 @@ pub(super) async fn run_bin(
     };
     let (child, group) = ProcessGroup::spawn(&mut command).map_err(spawn_failure)?;
     let subcommand = args.first().unwrap_or(&"");
-    let Ok(outcome) = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await
-    else {
+    let Ok(outcome) = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await else {
         let message = format!(
             "`luarocks {subcommand}` did not finish within {COMMAND_TIMEOUT:?} and was killed"
         );

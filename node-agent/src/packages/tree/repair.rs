@@ -23,7 +23,11 @@ use crate::packages::work_dir::WorkDir;
 
 impl RockTree<'_> {
     /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
-    pub(super) async fn repair_records(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
+    pub(super) async fn repair_records(
+        &self,
+        work_dir: &WorkDir,
+        rock: &Rock,
+    ) -> Result<(), Failure> {
         self.delete_incomplete_versions(work_dir, rock);
         if has_stale_manifest(self.tree, &rock.name) {
             self.luarocks.rebuild(work_dir, self.tree).await?;
@@ -68,7 +72,11 @@ impl RockTree<'_> {
     /// Deletes the directories whose names begin with the rock and one of the claim's versions.
     /// LuaRocks moves a version's modules there while it replaces that version, and leaves them
     /// behind if it is killed.
-    pub(super) fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
+    pub(super) fn delete_displaced_dirs(
+        &self,
+        work_dir: &WorkDir,
+        claim: &Claim,
+    ) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
         let prefixes: Vec<String> = versions
             .map(|version| Rock::of(self.plugin, version).versioned_prefix())

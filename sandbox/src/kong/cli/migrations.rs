@@ -55,7 +55,12 @@ fn run_new(conf: &Conf, store: &Store, state: &State, output: &mut Output) -> io
     Ok(())
 }
 
-fn finish_pending(conf: &Conf, store: &Store, state: &State, output: &mut Output) -> io::Result<()> {
+fn finish_pending(
+    conf: &Conf,
+    store: &Store,
+    state: &State,
+    output: &mut Output,
+) -> io::Result<()> {
     if state.pending.is_empty() {
         return Ok(());
     }

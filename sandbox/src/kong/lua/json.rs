@@ -137,7 +137,9 @@ fn as_position(key: &LuaValue) -> Option<usize> {
         LuaValue::Number(number) => usize::try_from(to_number(*number).as_u64()?).ok()?,
         _ => return None,
     };
-    (1..=MAX_LIST_LENGTH).contains(&position).then_some(position)
+    (1..=MAX_LIST_LENGTH)
+        .contains(&position)
+        .then_some(position)
 }
 
 /// Integral doubles are integers in JSON, as cjson prints them.

@@ -178,10 +178,19 @@ impl Master<'_> {
         let conf = cycle::read_conf(self.prefix).map_err(CycleError::Conf)?;
         let log_path = log::path(self.prefix, conf.text("proxy_error_log"));
         log::open(&log_path, conf.text("log_level")).map_err(|error| {
-            CycleError::Conf(format!("open() \"{}\" failed ({error})", log_path.display()))
+            CycleError::Conf(format!(
+                "open() \"{}\" failed ({error})",
+                log_path.display()
+            ))
         })?;
         access_log::open(self.prefix, &conf);
-        Cycle::init(self.prefix, conf, self.shared, self.node_id, Trigger::Reload)
+        Cycle::init(
+            self.prefix,
+            conf,
+            self.shared,
+            self.node_id,
+            Trigger::Reload,
+        )
     }
 
     /// Binds the listeners of a new cycle. If that succeeds, starts a new worker set from it.

@@ -279,7 +279,9 @@ impl LuaRequest {
 
 /// Seconds since 1970, with nginx's resolution of a millisecond.
 fn nginx_time() -> f64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     (since_epoch.as_secs_f64() * 1000.0).round() / 1000.0
 }
 

@@ -289,7 +289,13 @@ fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
 fn scope_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {
     let plugin = &wanted.entry.name;
     let message = format!("another entry configures `{plugin}` for the same scope");
-    duplicate_problem(Code::CONFIG_SCOPE_TWICE, wanted.index, first, WHOLE_ENTRY, message)
+    duplicate_problem(
+        Code::CONFIG_SCOPE_TWICE,
+        wanted.index,
+        first,
+        WHOLE_ENTRY,
+        message,
+    )
 }
 
 fn id_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {

@@ -52,7 +52,10 @@ pub(super) fn read(
     }
     require_name(plugin, problems);
     if let Some(parent) = plugin.parent {
-        reader.entry.scope.set(parent.scope_kind, Some(parent.reference()));
+        reader
+            .entry
+            .scope
+            .set(parent.scope_kind, Some(parent.reference()));
     }
     // This comes last, because `config` and `_config` may be written in either order.
     reader.convert_config(header, budget, problems);
@@ -128,7 +131,12 @@ impl<'a> PluginReader<'a> {
     }
 
     /// Merges the shared configuration into the plugin's own, and stores the result as JSON.
-    fn convert_config(&mut self, header: &Header, budget: &mut Budget, problems: &mut DeckProblems) {
+    fn convert_config(
+        &mut self,
+        header: &Header,
+        budget: &mut Budget,
+        problems: &mut DeckProblems,
+    ) {
         let merged = match self.shared_config.take() {
             Some(shared) => merge_shared_config(self.own_config, shared, header, budget, problems),
             None => None,

@@ -144,9 +144,7 @@ impl Loader<'_> {
                 "map",
                 Contents::Map(Map::default()),
             ),
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                self.close_collection(problems)
-            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close_collection(problems),
             Event::Alias { anchor_id, .. } => {
                 let node = self
                     .anchors

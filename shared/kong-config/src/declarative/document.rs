@@ -165,11 +165,7 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     /// `range` has the bytes of the event in the text.
-    fn handle_event(
-        &mut self,
-        event: Event,
-        range: Range<usize>,
-    ) -> Result<(), FatalError> {
+    fn handle_event(&mut self, event: Event, range: Range<usize>) -> Result<(), FatalError> {
         match event {
             Event::Scalar {
                 value,
@@ -233,12 +229,7 @@ impl Loader<'_> {
     }
 
     /// Adds a complete value to its parent. A value without a parent is the root.
-    fn add_value(
-        &mut self,
-        value: Value,
-        layout: Layout,
-        anchor: usize,
-    ) -> Result<(), FatalError> {
+    fn add_value(&mut self, value: Value, layout: Layout, anchor: usize) -> Result<(), FatalError> {
         self.anchors.define(anchor, &value, &mut self.budget)?;
         let Some(parent) = self.stack.last_mut() else {
             self.root = Some((value, layout));

@@ -350,8 +350,7 @@ impl Document<'_> {
 
 /// The index of the first row that `changes` does not remove.
 fn first_remaining_row(list: &Layout, changes: &BTreeMap<usize, RowChange>) -> Option<usize> {
-    (0..list.children.len())
-        .find(|index| !matches!(changes.get(index), Some(RowChange::Remove)))
+    (0..list.children.len()).find(|index| !matches!(changes.get(index), Some(RowChange::Remove)))
 }
 
 fn flow_items(rows: &[Value]) -> Vec<String> {

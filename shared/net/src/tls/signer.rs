@@ -120,9 +120,8 @@ fn load_private_key(key: &str) -> Result<Arc<dyn rustls::sign::SigningKey>, Faul
         return Err(invalid("the authority's key has a password")
             .hint("write it without one: openssl pkey -in KEY -out PLAIN-KEY"));
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| {
-        invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1")
-    })?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        .map_err(|_| invalid("the authority's key is no PEM key in PKCS #8, PKCS #1 or SEC 1"))?;
     provider()
         .key_provider
         .load_private_key(key)

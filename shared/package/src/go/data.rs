@@ -141,7 +141,9 @@ impl Candidate<'_> {
     fn is_in_args(&self, options: &ServerOptions) -> bool {
         options.args().iter().any(|arg| {
             // The path is the whole argument, or follows a flag: `-rules=./data/rules.json`.
-            let value = arg.rsplit_once('=').map_or(arg.as_str(), |(_, value)| value);
+            let value = arg
+                .rsplit_once('=')
+                .map_or(arg.as_str(), |(_, value)| value);
             // A candidate may itself be a folder, such as `data/`.
             let is_inside_candidate = covers(self.relative, value.trim_start_matches("./"));
             covers(value, self.relative) || is_inside_candidate

@@ -166,11 +166,7 @@ impl GoFiles {
     }
 
     /// Removes one of kctl's own files, such as kctl.toml, and returns its content.
-    fn take_file(
-        &mut self,
-        name: &str,
-        executables: &Executables,
-    ) -> Option<Vec<u8>> {
+    fn take_file(&mut self, name: &str, executables: &Executables) -> Option<Vec<u8>> {
         let paths = self
             .files
             .keys()

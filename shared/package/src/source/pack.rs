@@ -121,7 +121,9 @@ fn choose_version(
 ) -> Option<String> {
     match (hints, rockspec) {
         (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
-        (VersionHints::ParentRockspec(parent_version), _) => Some(newer_of(handler, parent_version)),
+        (VersionHints::ParentRockspec(parent_version), _) => {
+            Some(newer_of(handler, parent_version))
+        }
         (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(handler, rockspec.version)),
         // This rockspec is only nearby, and may not be the plugin's.
         (_, Some(rockspec)) => handler.or(Some(rockspec.version)),

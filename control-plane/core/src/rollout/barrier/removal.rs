@@ -12,18 +12,17 @@ use kctl_shared::name::NodeId;
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 
+use crate::rollout::detach;
 use crate::rollout::fleet::Liveness;
 use crate::rollout::round::PlanningRound;
 use crate::rollout::waiting::WaitingOn;
-use crate::rollout::detach;
 use crate::state::fence;
 use crate::state::operation::{Step, StepKind};
 
 /// Returns what a wave of a removal waits for besides its nodes' verdicts.
 pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> Vec<WaitingOn> {
     let operation = round.operation;
-    let needs_scan =
-        fence::required_scan(round.state, operation, operation.cursor).is_some();
+    let needs_scan = fence::required_scan(round.state, operation, operation.cursor).is_some();
     if !needs_scan {
         return Vec::new();
     }

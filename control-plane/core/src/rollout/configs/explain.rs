@@ -8,13 +8,13 @@ use kctl_shared::configs::ConfigReport;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
+use super::{report_of, writers};
 use crate::rollout::data_planes::{self, WaitUntil};
 use crate::rollout::fleet::Fleet;
 use crate::rollout::traffic::revision::{self, Progress};
 use crate::rollout::waiting::WaitingOn;
 use crate::state::configs::Configs;
 use crate::state::model::ClusterState;
-use super::{report_of, writers};
 
 /// Why the newest revision is not in Kong yet, or why its watch goes on.
 pub fn explain_wait(
@@ -131,7 +131,11 @@ fn explain_writer(
     if let Some(obstacle) = report.and_then(|report| report.waiting.as_ref()) {
         return Delay::new(Some(node), obstacle.code.clone(), obstacle.message.clone());
     }
-    Delay::new(Some(node), Code::IN_PROGRESS, describe_writing(node, report))
+    Delay::new(
+        Some(node),
+        Code::IN_PROGRESS,
+        describe_writing(node, report),
+    )
 }
 
 /// Describes the progress of a node that is writing without any obstacle.

@@ -14,9 +14,9 @@ use kctl_shared::spec::Stage;
 
 use crate::rollout::applier::{self, Choice, CurrentApplier};
 use crate::rollout::fleet::Liveness;
+use crate::rollout::limits;
 use crate::rollout::round::PlanningRound;
 use crate::rollout::waiting::WaitingOn;
-use crate::rollout::limits;
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, StepKind};
 
@@ -42,7 +42,10 @@ fn can_be_applier(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 
 /// Assigns an applier if the operation has none that can work, and adds it to `appliers`, the
 /// appliers of all operations.
-pub(super) fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
+pub(super) fn plan_applier(
+    round: &mut PlanningRound<'_>,
+    appliers: &mut BTreeSet<NodeId>,
+) -> Option<Command> {
     let operation = round.operation;
 
     // Only an unreachable applier may still be writing. A reachable one is replaced only if it has

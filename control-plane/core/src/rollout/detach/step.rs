@@ -18,6 +18,10 @@ use kctl_shared::plural;
 use kctl_shared::spec::{EntityReport, Failure};
 use kctl_shared::time::Timestamp;
 
+use super::{
+    applier_report, find_operation_ahead, has_only_data_planes, wait_for_plane,
+    waiting_on_recreated_entities,
+};
 use crate::rollout::data_planes::{self, WaitUntil};
 use crate::rollout::fleet::AgentReport;
 use crate::rollout::round::PlanningRound;
@@ -25,10 +29,6 @@ use crate::rollout::waiting::WaitingOn;
 use crate::rollout::{propagation, traffic};
 use crate::state::command::Command;
 use crate::state::operation::Operation;
-use super::{
-    applier_report, find_operation_ahead, has_only_data_planes, wait_for_plane,
-    waiting_on_recreated_entities,
-};
 
 /// Complete scans in sequence that must find nothing.
 const EMPTY_SCANS: u64 = 2;
@@ -42,7 +42,10 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // A group of data planes has no entities to delete, and no Admin API for an applier.
     if has_only_data_planes(round) {
-        return Some(end_step_command(round, explain_skipped_scan(operation).into()));
+        return Some(end_step_command(
+            round,
+            explain_skipped_scan(operation).into(),
+        ));
     }
 
     // Wait for a scan for the applier's current task. An older scan may have missed entities.
@@ -112,13 +115,13 @@ fn explain_skipped_scan(operation: &Operation) -> &'static str {
 }
 
 fn wait_for_scan(round: &mut PlanningRound<'_>, applier: &NodeId) -> Option<Command> {
-        let message = match find_operation_ahead(round) {
-            Some(Operation { id, plugin, .. }) => {
-                format!("{applier} first works for {plugin}: kctl operation status {id}")
-            }
-            None => format!("{applier} is scanning Kong's plugin configurations"),
-        };
-        round.wait_for(applier, Code::IN_PROGRESS, message)
+    let message = match find_operation_ahead(round) {
+        Some(Operation { id, plugin, .. }) => {
+            format!("{applier} first works for {plugin}: kctl operation status {id}")
+        }
+        None => format!("{applier} is scanning Kong's plugin configurations"),
+    };
+    round.wait_for(applier, Code::IN_PROGRESS, message)
 }
 
 fn wait_for_obstacle(

@@ -71,7 +71,10 @@ impl Rank {
     ) -> Self {
         let mut batch = siblings.iter().copied().chain([operation]);
         Self {
-            rehearsals_elsewhere: siblings.iter().filter(|sibling| rehearses_elsewhere(sibling, node, status)).count(),
+            rehearsals_elsewhere: siblings
+                .iter()
+                .filter(|sibling| rehearses_elsewhere(sibling, node, status))
+                .count(),
             suitability: Suitability::of(&status.kong),
             needs_extra_scratch_kong: !batch.all(|part| part.needs_scratch_kong_on(node)),
         }

@@ -21,11 +21,11 @@ use kctl_shared::timeline::History;
 use kctl_shared::traffic::TrafficReport;
 
 use super::judged_node::JudgedNode;
+use super::reverts;
+use super::verdict;
 use super::verdict::change::Change;
 use super::verdict::finding::{self, Certainty, Finding, Harm};
 use super::verdict::routes::{NodeRoutes, RouteChange, convert_to_node_time, judge_routes};
-use super::verdict;
-use super::reverts;
 use crate::rollout::fleet::Fleet;
 use crate::state::model::ClusterState;
 

@@ -130,7 +130,10 @@ fn awaits_traffic_after_deletion(
     if is_watch_open(&judged.traffic, judged.changed_at, served_at, now) {
         return true;
     }
-    let since_deletion = JudgedNode { served_at, ..judged };
+    let since_deletion = JudgedNode {
+        served_at,
+        ..judged
+    };
     // Harm on a route is only reported, so a suspicion does not extend the wait.
     let extends_wait = |_suspected: Harm| false;
     since_deletion.awaits_routes(WatchLength::Full, now.since(served_at), now, extends_wait)

@@ -26,15 +26,17 @@ use kctl_shared::routes::ROUTE_WATCH_MS;
 use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
 
 use super::release::ReleaseTraffic;
+use super::removal;
 use super::verdict::finding::Harm;
 use super::watch::{WatchLength, WatchProgress};
-use super::removal;
 use crate::rollout::batch::waiting_on_batch;
 use crate::rollout::fleet::Liveness;
 use crate::rollout::round::PlanningRound;
 use crate::rollout::waiting::WaitingOn;
 use crate::state::batch;
-use crate::state::operation::{NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck};
+use crate::state::operation::{
+    NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck,
+};
 
 pub(in crate::rollout) use self::failures::plan_stop;
 pub(super) use self::plugin_use::is_plugin_in_use;

@@ -81,8 +81,7 @@ pub fn check_agent(
 
     // An admission records the group and the installation of the node's last join with a token.
     let admission = state.access.admitted.get(node);
-    let is_admitted =
-        admission.is_some_and(|last| last.installation == holder.installation);
+    let is_admitted = admission.is_some_and(|last| last.installation == holder.installation);
 
     // An ephemeral node, such as a container, gets no admission. Instead, its nonce contains the
     // group that its token was checked against. Other nonces contain no group.

@@ -7,11 +7,11 @@
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 
-use crate::state::{access, maintenance};
 use crate::state::access::AccessChange;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
 use crate::state::operation::Verdict;
+use crate::state::{access, maintenance};
 
 /// Whether the command only follows from an ephemeral node that comes or goes.
 pub(super) fn is_churn(state: &ClusterState, command: &Command) -> bool {

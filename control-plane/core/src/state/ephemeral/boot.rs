@@ -10,10 +10,10 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::NodeSpec;
 
 use super::{EphemeralAgent, arrive};
+use crate::desired::node_spec;
 use crate::state::command::LogStamp;
 use crate::state::model::{ClusterState, NodeFacts};
 use crate::state::operation::StepKind;
-use crate::desired::node_spec;
 
 /// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
 pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {

@@ -178,7 +178,11 @@ pub(super) fn ensure_report_is_current(
 }
 
 /// Removes the node for good: its installation needs approval to return.
-pub(in crate::state) fn remove_with_tombstone(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
+pub(in crate::state) fn remove_with_tombstone(
+    state: &mut ClusterState,
+    at: LogStamp,
+    node: &NodeId,
+) {
     let Some(record) = erase_record(state, node) else {
         return;
     };

@@ -142,7 +142,10 @@ fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<
 /// Checks that all earlier steps are over. A removal must also have passed the barriers that `step`
 /// depends on: it unloads the plugin only after its configurations are deleted (`Detach`), and
 /// deletes files only after all nodes have unloaded it (`Disable`).
-pub(super) fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<(), Rejection> {
+pub(super) fn ensure_earlier_barriers_passed(
+    operation: &Operation,
+    step: usize,
+) -> Result<(), Rejection> {
     let kind = operation.steps[step].kind;
     if Mutant::GuardOnlyAtPropose.is_planted() {
         return Ok(());
@@ -176,7 +179,12 @@ pub(super) fn ensure_earlier_barriers_passed(operation: &Operation, step: usize)
 }
 
 /// Passes the barrier after step `from`; the caller has checked everything.
-pub(in crate::state) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
+pub(in crate::state) fn pass_barrier(
+    operation: &mut Operation,
+    at: LogStamp,
+    from: usize,
+    summary: String,
+) {
     let step = &mut operation.steps[from];
     step.phase = StepPhase::Done;
     step.started_at.get_or_insert(at.proposed_at);

@@ -55,7 +55,9 @@ fn has_failed_node(operation: &OperationView) -> bool {
     let Some(step) = current_step(operation) else {
         return false;
     };
-    step.nodes.iter().any(|node| node.status == NodeResult::Failed)
+    step.nodes
+        .iter()
+        .any(|node| node.status == NodeResult::Failed)
 }
 
 /// The button that takes back an operation, while it is the plugin's last change.

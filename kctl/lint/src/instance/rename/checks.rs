@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::lua::{NodeId, Scan};
 use kctl_package::DECLARATION_FILE;
+use kctl_package::lua::{NodeId, Scan};
 use kctl_shared::fault::Fault;
 
 use super::{Files, ROOT, Renamer};

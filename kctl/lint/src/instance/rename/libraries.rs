@@ -59,7 +59,10 @@ impl Renamer<'_> {
 
     /// Fails if a computed name, such as `"lib." .. name`, may stand for one of the `moved`
     /// libraries. kctl can redirect only a `require` whose whole name it knows.
-    pub(super) fn ensure_no_computed_name_reaches(&self, moved: &BTreeSet<usize>) -> Result<(), Fault> {
+    pub(super) fn ensure_no_computed_name_reaches(
+        &self,
+        moved: &BTreeSet<usize>,
+    ) -> Result<(), Fault> {
         for (file, module) in self.required_modules() {
             let path_prefix = match split_known_prefix(&module.value) {
                 (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),

@@ -18,7 +18,11 @@ const FROM_SECOND_PARAMETER: usize = 1;
 
 impl<'a> Flow<'a> {
     /// Calls each function that the node `function` may be, and joins their results.
-    pub(super) fn evaluate_call(&mut self, function: NodeId, arguments: &[NodeId]) -> Vec<Value<'a>> {
+    pub(super) fn evaluate_call(
+        &mut self,
+        function: NodeId,
+        arguments: &[NodeId],
+    ) -> Vec<Value<'a>> {
         self.follow(Slot::Node(function), |flow, function| match function {
             Value::Library(path) => flow.call_library(path, arguments),
             _ => flow.call(function, FROM_FIRST_PARAMETER, arguments),

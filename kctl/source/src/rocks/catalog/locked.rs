@@ -10,11 +10,11 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
 use super::{Catalog, Rock};
+use crate::download::Failure;
+use crate::host::Host;
 use crate::rocks::lock_file::LockFile;
 use crate::rocks::server::Server;
 use crate::rocks::servers::Offer;
-use crate::download::Failure;
-use crate::host::Host;
 
 impl Catalog {
     pub(super) fn find_in_lock(&self, full_name: &str) -> Option<(&LockFile, &LockedRock)> {

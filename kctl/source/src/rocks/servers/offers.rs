@@ -12,8 +12,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 
 use super::{Offer, Servers};
-use crate::rocks::server::Server;
 use crate::download::{Failure, FailureKind};
+use crate::rocks::server::Server;
 
 /// On which servers to look for files that their manifests leave out.
 #[derive(Clone, Copy, PartialEq, Eq)]

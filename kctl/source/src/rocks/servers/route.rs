@@ -11,9 +11,9 @@ use kctl_rocks::{Manifest, Requirement};
 use kctl_shared::fault::Fault;
 
 use super::{PinnedOrigin, Servers};
+use crate::download::Failure;
 use crate::rocks::index::Index;
 use crate::rocks::server::Server;
-use crate::download::Failure;
 
 /// The result of walking along a rock's route, as far as the manifests were read.
 #[derive(Default)]

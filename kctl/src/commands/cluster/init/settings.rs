@@ -40,7 +40,10 @@ pub(super) fn load_existing_config(
     if !config.is_encrypted() && identity::load_certificates(&config)?.chain.is_empty() {
         let id = config.id;
         let message = format!("this machine is member {id} of a cluster without encryption");
-        return Err(conflict_error(message, "encrypt it first: kctl cluster encrypt"));
+        return Err(conflict_error(
+            message,
+            "encrypt it first: kctl cluster encrypt",
+        ));
     }
     Ok(config)
 }

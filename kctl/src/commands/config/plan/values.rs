@@ -68,7 +68,13 @@ impl Schemas {
         Ok(schemas)
     }
 
-    fn insert(&mut self, name: String, reading: SchemaReading, loaded: LoadedPackage, kong: &KnownKong) {
+    fn insert(
+        &mut self,
+        name: String,
+        reading: SchemaReading,
+        loaded: LoadedPackage,
+        kong: &KnownKong,
+    ) {
         match reading {
             SchemaReading::Known(read) => {
                 let schema = NewSchema {
@@ -81,8 +87,7 @@ impl Schemas {
                 self.known.insert(name, schema);
             }
             SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
-                self
-                    .deferred
+                self.deferred
                     .insert(name, format!("its schema is unknown: {reason}"));
             }
         }
@@ -153,7 +158,12 @@ impl Schemas {
         Ok(findings)
     }
 
-    fn warn_of_deferred(&self, request: &ConfigsRequest, installs: &[Install], findings: &mut Findings) {
+    fn warn_of_deferred(
+        &self,
+        request: &ConfigsRequest,
+        installs: &[Install],
+        findings: &mut Findings,
+    ) {
         for (plugin, why) in &self.deferred {
             findings.warnings.push(format!(
                 "the values of {plugin} are checked only after its install, because {why}"

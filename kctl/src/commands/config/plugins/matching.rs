@@ -39,7 +39,11 @@ fn has_same_files_except_libraries(package: &Package, current: &PluginView) -> b
 
 /// Whether a release has the version that the entry asks for, if it asks for one. An entry with
 /// `1.0` accepts every revision of the rock, such as `1.0-2`.
-pub(super) fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
+pub(super) fn has_version(
+    entry: &PluginRequirement,
+    version: &str,
+    origin: Option<&RockOrigin>,
+) -> bool {
     let Some(wanted_version) = &entry.version else {
         return true;
     };

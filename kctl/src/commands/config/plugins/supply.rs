@@ -77,7 +77,9 @@ fn fetch_unless_installed(
             return Ok(Supply::Installed);
         };
         // A new lock file must record the installed version, not the newest.
-        if !lock_file.exists() && let Some(version) = RockVersion::parse(&installed.version) {
+        if !lock_file.exists()
+            && let Some(version) = RockVersion::parse(&installed.version)
+        {
             *wanted = Requirement::exactly(&wanted.full_name(), version);
         }
     }

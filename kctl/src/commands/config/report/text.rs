@@ -24,8 +24,10 @@ impl DiffOutput {
     /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
     /// every removal, downgrade, dropped value and changed priority.
     pub fn render_briefly(&self) -> String {
-        let (notable, usual): (Vec<_>, Vec<_>) =
-            self.installs.iter().partition(|install| is_notable(install));
+        let (notable, usual): (Vec<_>, Vec<_>) = self
+            .installs
+            .iter()
+            .partition(|install| is_notable(install));
         let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
         lines.extend(list_examples(&usual, describe_install, "to install"));
         let changes_by_action =
@@ -65,11 +67,18 @@ impl DiffOutput {
 
     /// Of many problems with the same message, this lists only the first few.
     fn list_problems(&self) -> Vec<String> {
-        let problems_by_message =
-            group_by_key(self.problems.iter().map(|problem| (&problem.message, problem)));
+        let problems_by_message = group_by_key(
+            self.problems
+                .iter()
+                .map(|problem| (&problem.message, problem)),
+        );
         let mut lines = Vec::new();
         for (_message, problems) in problems_by_message {
-            lines.extend(list_examples(&problems, describe_problem, "like it; -o json lists them"));
+            lines.extend(list_examples(
+                &problems,
+                describe_problem,
+                "like it; -o json lists them",
+            ));
         }
         lines
     }

@@ -98,12 +98,7 @@ impl NodeOptions {
                 "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
             return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());
         }
-        let text = files::agent_config(
-            kind,
-            &group,
-            &kong,
-            local_lua_dir.as_ref(),
-        );
+        let text = files::agent_config(kind, &group, &kong, local_lua_dir.as_ref());
         Ok(NodeSettings {
             config: parse(&text)?,
             file: AgentConfig::Missing(text),
@@ -116,7 +111,11 @@ impl NodeOptions {
         let Some(accepted_name) = find_accepted_name(&defaults.state_dir) else {
             return Ok(self.name.clone().unwrap_or(defaults.node));
         };
-        if self.name.as_ref().is_some_and(|name| *name != accepted_name) {
+        if self
+            .name
+            .as_ref()
+            .is_some_and(|name| *name != accepted_name)
+        {
             let message = format!(
                 "{} has the state of node {accepted_name}",
                 defaults.state_dir.display()

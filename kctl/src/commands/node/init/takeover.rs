@@ -121,8 +121,7 @@ impl LocalPlugins {
 }
 
 async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome {
-    let (_, accepted) =
-        adopt::start(client, node.as_str(), plugin, &FlowArgs::default()).await?;
+    let (_, accepted) = adopt::start(client, node.as_str(), plugin, &FlowArgs::default()).await?;
     let Some(operation) = accepted.operation else {
         // The cluster manages the plugin already.
         return Ok(());

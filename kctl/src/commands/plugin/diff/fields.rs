@@ -76,7 +76,11 @@ impl FieldChange {
             if old == new {
                 return None;
             }
-            return Some(format!("{name}: {} → {}", format_value(old), format_value(new)));
+            return Some(format!(
+                "{name}: {} → {}",
+                format_value(old),
+                format_value(new)
+            ));
         }
 
         // The field was added or removed, so only one side has a value.

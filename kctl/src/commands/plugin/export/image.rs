@@ -78,7 +78,8 @@ impl BaseImage {
     /// result:  DIR/?.lua;DIR/?/init.lua;/opt/?.lua;;
     /// ```
     pub fn lua_path_with(&self, dir: &Path) -> String {
-        let export_entries = ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
+        let export_entries =
+            ["?.lua", "?/init.lua"].map(|template| format!("{}/{template}", dir.display()));
         let mut entries = Vec::from_iter(export_entries.iter().map(String::as_str));
         for entry in self.unquoted_lua_path().split(';') {
             let is_duplicate = export_entries.iter().any(|other| other == entry);
@@ -144,7 +145,9 @@ impl BaseImage {
         // A copy in `lua_dir` is from an earlier export, not from the image.
         match self.find_server(plugin) {
             Some(server) => {
-                let command = self.get(&servers::key(&server, "start_cmd")).unwrap_or(&server);
+                let command = self
+                    .get(&servers::key(&server, "start_cmd"))
+                    .unwrap_or(&server);
                 if Path::new(command).starts_with(lua_dir) {
                     return None;
                 }
@@ -184,7 +187,8 @@ impl BaseImage {
     }
 
     fn has_database_tables(&self, plugin: &str) -> bool {
-        self.find_plugin(plugin).is_some_and(|dir| dir.join("daos.lua").is_file())
+        self.find_plugin(plugin)
+            .is_some_and(|dir| dir.join("daos.lua").is_file())
     }
 
     pub fn into_settings(self) -> BTreeMap<String, String> {

@@ -126,12 +126,15 @@ impl Target {
 
         fs::remove_file(self.dir.join(path))?;
         // This stops at the first directory that still has files.
-        let _not_empty = list_parents(path).try_for_each(|parent| fs::remove_dir(self.dir.join(parent)));
+        let _not_empty =
+            list_parents(path).try_for_each(|parent| fs::remove_dir(self.dir.join(parent)));
         Ok(())
     }
 
     fn may_lead_outside(&self, path: &Path) -> bool {
-        let has_only_names = path.components().all(|part| matches!(part, Component::Normal(_)));
+        let has_only_names = path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
         !has_only_names || list_parents(path).any(|parent| self.dir.join(parent).is_symlink())
     }
 }

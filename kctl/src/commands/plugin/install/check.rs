@@ -121,7 +121,12 @@ pub async fn check_for_group(
 }
 
 /// Lints each plugin for the group's versions of Kong, and prints the results.
-async fn lint_candidates(ctx: &CommandContext, candidates: &[Candidate], lint: &LintPolicyArgs, group: &str) -> Outcome {
+async fn lint_candidates(
+    ctx: &CommandContext,
+    candidates: &[Candidate],
+    lint: &LintPolicyArgs,
+    group: &str,
+) -> Outcome {
     let kongs = match lint.kong {
         Some(kong) => vec![kong.into()],
         // No version of Kong is needed, so do not ask the cluster for them.
@@ -279,7 +284,9 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
 fn do_agents_set_nginx(plugin: &str, options: &InstallOptions, installed: &[PluginView]) -> bool {
     match options.sets_nginx(plugin) {
         Some(choice) => choice,
-        None => installed.iter().any(|view| view.name == plugin && view.set_nginx),
+        None => installed
+            .iter()
+            .any(|view| view.name == plugin && view.set_nginx),
     }
 }
 

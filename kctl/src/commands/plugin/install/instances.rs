@@ -121,7 +121,8 @@ pub(super) async fn avoid_version_conflict(
     };
 
     let other = release::download(&ctx.client, &other.digest, &other.version).await?;
-    let Some(OptionChange { suffix, difference }) = find_option_change(package, priority, &other) else {
+    let Some(OptionChange { suffix, difference }) = find_option_change(package, priority, &other)
+    else {
         return Ok(());
     };
 
@@ -149,12 +150,18 @@ struct OptionChange {
 }
 
 /// `None` if the code differs too. `priority` is what `--priority` has given to `package`.
-fn find_option_change(package: &Package, priority: Option<i32>, other: &Package) -> Option<OptionChange> {
+fn find_option_change(
+    package: &Package,
+    priority: Option<i32>,
+    other: &Package,
+) -> Option<OptionChange> {
     match priority {
-        Some(priority) if differs_only_in_priority(package, priority, other) => Some(OptionChange {
-            suffix: format!("priority.{priority}"),
-            difference: "another priority",
-        }),
+        Some(priority) if differs_only_in_priority(package, priority, other) => {
+            Some(OptionChange {
+                suffix: format!("priority.{priority}"),
+                difference: "another priority",
+            })
+        }
         None if have_same_executables(package, other) => Some(OptionChange {
             suffix: format!("server.{}", package.digest().short()),
             difference: "other options or data",

@@ -64,14 +64,19 @@ pub fn check_answer(
     exchange: &Exchange,
     intended: IntendedEffects,
 ) -> Option<Fault> {
-    let fault = |code, what: &str| Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT));
+    let fault = |code, what: &str| {
+        Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT))
+    };
     let problem = match exchange.answer {
         Answer::Response { status, .. } => check_status(request, status, intended),
         // The author has accepted a slow plugin, which includes a timeout.
         Answer::TimedOut if intended.slower => None,
         Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
         Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer"),
-        Answer::Crashed => fault(Code::WORKERS_CRASH, "crashed Kong's worker or the plugin's server"),
+        Answer::Crashed => fault(
+            Code::WORKERS_CRASH,
+            "crashed Kong's worker or the plugin's server",
+        ),
     };
     // An unmet need is the likely cause, so it replaces the hint.
     match exchange.calls.iter().find_map(|call| call.need) {

@@ -103,7 +103,8 @@ impl Kong {
 
         // nginx always passes TZ.
         let mut variables = Variables::from_iter(resolve_env("TZ", visible));
-        variables.extend(directives.filter_map(|directive| resolve_env(directive.first(), visible)));
+        variables
+            .extend(directives.filter_map(|directive| resolve_env(directive.first(), visible)));
         // Drop the variables that are meant only for Kong's own processes or for kctl. `PATH`
         // counts as one, but every server gets a `PATH`, and `env PATH` replaces the default.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");

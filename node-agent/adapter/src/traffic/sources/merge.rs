@@ -127,7 +127,9 @@ impl Sources {
     }
 
     fn may_span_reload(&self, batch: &Batch) -> bool {
-        batch.period.is_some_and(|period| self.reloads.may_fall_into(period))
+        batch
+            .period
+            .is_some_and(|period| self.reloads.may_fall_into(period))
     }
 
     /// Gives buffered lines without a time an estimated one, and blames upstreams for their 5xx.

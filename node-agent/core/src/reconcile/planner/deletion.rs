@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{KongState, ReleaseRef};
 
-use crate::reconcile::is_down_with_proven_conf;
-use crate::action::Action;
 use super::PluginPlanner;
+use crate::action::Action;
+use crate::reconcile::is_down_with_proven_conf;
 
 impl PluginPlanner<'_> {
     /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 use kctl_shared::spec::{Placement, ReleaseRef};
 
-use crate::reconcile::dropped_from_conf;
 use super::PluginPlanner;
+use crate::reconcile::dropped_from_conf;
 
 impl PluginPlanner<'_> {
     /// Whether the spec asks for what was proven, but the node differs from it.

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState, ReleaseRef};
 
-use crate::reconcile;
 use super::PluginReport;
+use crate::reconcile;
 
 impl PluginReport<'_> {
     /// `staged` has the releases whose files are on the node.
@@ -55,8 +55,13 @@ impl PluginReport<'_> {
 
     /// Whether the running Kong needs a repair, which has had to wait more than once.
     fn is_repair_waiting(&self) -> bool {
-        let keeps_waiting = self.attempts.repeated_wait(self.plugin, self.spec.grant).is_some();
-        self.is_kong_running() && keeps_waiting && reconcile::needs_repair(self.plugin, self.spec, self.observed)
+        let keeps_waiting = self
+            .attempts
+            .repeated_wait(self.plugin, self.spec.grant)
+            .is_some();
+        self.is_kong_running()
+            && keeps_waiting
+            && reconcile::needs_repair(self.plugin, self.spec, self.observed)
     }
 
     /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.

@@ -7,15 +7,18 @@
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice};
 
-use crate::gateway::LogHistory;
 use super::Recorder;
+use crate::gateway::LogHistory;
 
 impl Recorder {
     pub(super) fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
         let mut pending_reload = history.reloaded_at;
         for (second, counts) in history.answers.iter().filter(|(second, _)| *second <= now) {
             // The slice lasts one second, but ends neither in the future nor before the last one.
-            let end = second.plus_ms(1_000).min(now).max(self.draft.timeline.until);
+            let end = second
+                .plus_ms(1_000)
+                .min(now)
+                .max(self.draft.timeline.until);
             let follows_reload = match pending_reload.take_if(|at| *at < end) {
                 // A reload from before the first slice separates nothing.
                 Some(_) if self.draft.timeline.slices.is_empty() => false,
@@ -42,11 +45,23 @@ impl Recorder {
     }
 
     /// Appends the responses of one second. An empty slice fills any silence before it.
-    fn push_second(&mut self, start: Timestamp, end: Timestamp, counts: Counts, follows_reload: bool) {
+    fn push_second(
+        &mut self,
+        start: Timestamp,
+        end: Timestamp,
+        counts: Counts,
+        follows_reload: bool,
+    ) {
         let timeline = &mut self.draft.timeline;
-        let mut slice = Slice { counts, ..Slice::default() };
+        let mut slice = Slice {
+            counts,
+            ..Slice::default()
+        };
         if start > timeline.until {
-            let silence = Slice { is_reload: follows_reload, ..Slice::default() };
+            let silence = Slice {
+                is_reload: follows_reload,
+                ..Slice::default()
+            };
             timeline.push(silence, start);
         } else {
             slice.is_reload = follows_reload;

@@ -7,8 +7,8 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::SLICE_MS;
 use kctl_shared::traffic::WATCH_MS;
 
-use crate::gateway::Pace;
 use super::{QUIET_MS, Recorder};
+use crate::gateway::Pace;
 
 /// After this many requests, an error that a watch has not seen hits a small share of clients.
 const AMPLE_REQUESTS: u64 = 5_000;
@@ -34,7 +34,11 @@ impl Recorder {
             return Pace::Idle;
         }
         let is_during_change = self.has_operation || self.routes.has_watches();
-        if is_during_change { Pace::Compared } else { Pace::Busy }
+        if is_during_change {
+            Pace::Compared
+        } else {
+            Pace::Busy
+        }
     }
 
     fn was_just_changed(&self, now: Timestamp) -> bool {

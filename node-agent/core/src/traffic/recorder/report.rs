@@ -81,7 +81,8 @@ impl Recorder {
         // With `abs_diff`, reports continue after the clock was set back.
         let has_interval_passed = now.0.abs_diff(reported_at.0) >= self.report_interval_ms(now);
         let may_have_requests = self.is_active(now) || self.routes.is_awaited(now);
-        let has_new_counts = may_have_requests || last.errors != report.errors || last.watches != report.watches;
+        let has_new_counts =
+            may_have_requests || last.errors != report.errors || last.watches != report.watches;
         if has_new_counts && has_interval_passed {
             return true;
         }

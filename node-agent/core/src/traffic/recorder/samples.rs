@@ -7,9 +7,9 @@
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Slice;
 
-use crate::gateway::{TrafficSample, UncaughtError};
 use super::outage::mark_as_outage;
 use super::{QUIET_MS, Recorder};
+use crate::gateway::{TrafficSample, UncaughtError};
 
 /// Makes a tally count an error without recording its time.
 const COUNT_ONLY: Option<Timestamp> = None;

@@ -71,7 +71,10 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
     let merged_value = duplicate.merged_value();
 
     if key == facts.plugins_key() {
-        finding.details.extend(describe_ignored_plugins(&last.value, merged_value.as_deref()));
+        finding.details.extend(describe_ignored_plugins(
+            &last.value,
+            merged_value.as_deref(),
+        ));
     } else {
         // When findings are linked to their causes, one without a subject is taken to be about the
         // list of plugins. So any other key must be named.
@@ -97,7 +100,10 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
     }
     // The merged value differs from the one that Kong uses, so ask first.
     let last_lines: Vec<usize> = last.lines.clone().collect();
-    edits.extend(replace_lines(&last_lines, line_with_value(conf, key, &merged_value)));
+    edits.extend(replace_lines(
+        &last_lines,
+        line_with_value(conf, key, &merged_value),
+    ));
     Some(finding.repair_with_consent(Repair::Lines(edits)))
 }
 
@@ -109,12 +115,18 @@ fn describe_ignored_plugins(effective_list: &str, merged_list: Option<&str>) -> 
     if ignored_names.is_empty() {
         return None;
     }
-    Some(format!("only in lines that Kong ignores: {}", ignored_names.join(", ")))
+    Some(format!(
+        "only in lines that Kong ignores: {}",
+        ignored_names.join(", ")
+    ))
 }
 
 /// The file's line for `key`, with another value.
 fn line_with_value(conf: &Conf, key: &str, value: &str) -> String {
-    conf.text.as_ref().map(|text| text.line_with(key, value)).unwrap_or_default()
+    conf.text
+        .as_ref()
+        .map(|text| text.line_with(key, value))
+        .unwrap_or_default()
 }
 
 /// Reports a plugin list that Kong splits into wrong names.

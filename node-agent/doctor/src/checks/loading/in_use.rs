@@ -8,10 +8,10 @@ use kctl_kong::phrases;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 
-use crate::origin::{Origin, origin};
-use crate::{Facts, Finding, Repair};
 use super::{conf_with_readable_list, next_start_plugins};
 use crate::checks::misplaced;
+use crate::origin::{Origin, origin};
+use crate::{Facts, Finding, Repair};
 
 /// Finds plugins that a configuration uses, but that the next start would not load.
 pub(super) fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
@@ -109,7 +109,9 @@ fn advise_installing(facts: &Facts, finding: Finding, name: &str) -> Finding {
         return finding.detail(&misplaced.message).fix(fix);
     }
     finding
-        .detail(format!("the files of {name} are not on this node's Lua path"))
+        .detail(format!(
+            "the files of {name} are not on this node's Lua path"
+        ))
         .fix(format!(
             "install {name} here and add it to `{}`, or delete its configurations in Kong",
             facts.plugins_key()

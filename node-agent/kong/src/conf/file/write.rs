@@ -4,10 +4,10 @@
 //! name in an open directory. No link can redirect the *pinned* path of a place.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use kctl_host::durable::{self, fault_point, faults};
 use kctl_host::guarded::{self, Place};

@@ -122,7 +122,10 @@ impl Role {
         if !has_name(server, PROXY_SERVER) {
             return Self::Other;
         }
-        if server.iter().any(|directive| directive.name == "access_log") {
+        if server
+            .iter()
+            .any(|directive| directive.name == "access_log")
+        {
             Self::Proxy
         } else {
             Self::ProxyWithUnknownLogs
@@ -133,7 +136,8 @@ impl Role {
 /// Matches `access_by_lua_block { Kong.access() }`.
 fn calls_kong_access(directive: &Directive) -> bool {
     let code = directive.first();
-    directive.name.starts_with("access_by_lua") && code.to_ascii_lowercase().contains("kong.access(")
+    directive.name.starts_with("access_by_lua")
+        && code.to_ascii_lowercase().contains("kong.access(")
 }
 
 fn has_name(server: &[Directive], name: &str) -> bool {

@@ -43,7 +43,8 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
     let Some(last_start) = tree.serving().map(|worker| worker.started).max() else {
         return START_TIME;
     };
-    let age_ms = process::ticks_now().saturating_sub(last_start) * 1000 / process::ticks_per_second();
+    let age_ms =
+        process::ticks_now().saturating_sub(last_start) * 1000 / process::ticks_per_second();
     START_TIME.saturating_sub(Duration::from_millis(age_ms))
 }
 

@@ -148,7 +148,11 @@ impl PreflightRunner<'_> {
 
     /// Lets the list pass with a warning that says how much was checked, unless `parsed` shows a
     /// fault of the plugins or their configurations.
-    fn pass_with_warning(&self, parsed: ParseOutcome, obstacle: Failure) -> Result<Checked, Failure> {
+    fn pass_with_warning(
+        &self,
+        parsed: ParseOutcome,
+        obstacle: Failure,
+    ) -> Result<Checked, Failure> {
         let parse_only =
             "checked the plugins only with `kong config parse`, which runs no `init_worker`";
         let (check, coverage) = match parsed {

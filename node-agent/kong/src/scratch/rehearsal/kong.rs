@@ -124,7 +124,9 @@ impl RehearsalKong {
             trace.calls.push(call_with_need(plugin, Need::Network));
         } else if self.seal.is_some() {
             // The observer never sees that the seal denies a file.
-            trace.calls.extend(find_needs_for_files(&log, &answer, plugin));
+            trace
+                .calls
+                .extend(find_needs_for_files(&log, &answer, plugin));
         }
 
         Exchange {

@@ -55,7 +55,10 @@ impl ConfigWorker {
         }
 
         let refused = match edit {
-            Some(edit) => self.write_file(edit, changes_entities, &diff.secrets).await?,
+            Some(edit) => {
+                self.write_file(edit, changes_entities, &diff.secrets)
+                    .await?
+            }
             None if changes_entities => self.write_through_api(writes, diff, &window).await?,
             None => Refusals::new(),
         };
@@ -94,7 +97,9 @@ impl ConfigWorker {
         self.gateway.record_data_planes().await?;
         let mut refused = Refusals::new();
         for batch in split_into_batches(writes, &diff.due) {
-            let refused_in_batch = self.write_batch(batch, &diff.due, window, &diff.secrets).await?;
+            let refused_in_batch = self
+                .write_batch(batch, &diff.due, window, &diff.secrets)
+                .await?;
             refused.extend(refused_in_batch);
         }
         Ok(refused)

@@ -44,7 +44,10 @@ fn find_match(
         return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
     };
     let table = captures_table(lua, &regex, &captures)?;
-    let range = captures.get(0).map(|whole| whole.range()).unwrap_or_default();
+    let range = captures
+        .get(0)
+        .map(|whole| whole.range())
+        .unwrap_or_default();
     // Lua counts from 1 and includes the end, so Rust's `0..3` is 1 to 3.
     let first = lua_integer(range.start + 1);
     let last = lua_integer(range.end);

@@ -126,7 +126,10 @@ fn read_raw_string(text: &str) -> Option<(Token, usize)> {
         return None;
     }
     let length_with_backticks = end + 2;
-    Some((Token::Text(content[..end].to_owned()), length_with_backticks))
+    Some((
+        Token::Text(content[..end].to_owned()),
+        length_with_backticks,
+    ))
 }
 
 /// Reads a string in double quotes, and returns it with its length.

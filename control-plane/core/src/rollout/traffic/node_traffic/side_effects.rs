@@ -12,11 +12,11 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::JUST_BEFORE_MS;
 use kctl_shared::traffic::LuaError;
 
-use crate::rollout::traffic::verdict::finding::{Certainty, Finding, Harm, Patience};
+use super::{NodeTraffic, QUIET_MS};
 use crate::rollout::traffic::verdict;
+use crate::rollout::traffic::verdict::finding::{Certainty, Finding, Harm, Patience};
 use crate::rollout::traffic::{lua_errors, reverts};
 use crate::state::model::ClusterState;
-use super::{NodeTraffic, QUIET_MS};
 
 /// How long peers get to show the same error.
 const PEER_ERROR_DELAY_MS: u64 = 1_000;

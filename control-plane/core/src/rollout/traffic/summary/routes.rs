@@ -165,7 +165,9 @@ impl<'a> RouteCoverage<'a> {
         let cause = self
             .missing_hosts
             .unwrap_or("that depends on headers or consumers");
-        Some(format!("cannot tell whether it applies to {requests} ({cause})"))
+        Some(format!(
+            "cannot tell whether it applies to {requests} ({cause})"
+        ))
     }
 
     fn find_silent_route(&self) -> Option<&'a str> {

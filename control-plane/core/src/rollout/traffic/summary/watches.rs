@@ -186,7 +186,10 @@ fn describe_whole_nodes(
     if requests == 0 {
         return format!("requests not counted (no access log or Status API), {errors}");
     }
-    format!("{}, {errors}", describe_all_requests(requests, route_clauses))
+    format!(
+        "{}, {errors}",
+        describe_all_requests(requests, route_clauses)
+    )
 }
 
 /// Says that no request has run the release, if that is known.

@@ -24,9 +24,9 @@ use kctl_shared::statistics::{Share, Significance};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
+use self::evidence::Evidence;
 use super::change::{Change, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before};
 use super::finding::{Certainty, Finding, Harm, Patience};
-use self::evidence::Evidence;
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
 /// minutes.

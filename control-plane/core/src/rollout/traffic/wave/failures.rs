@@ -12,15 +12,15 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::traffic::Watch;
 
+use super::{is_enforced, is_watched_wave, passed_waves, reported_watch};
+use crate::rollout::round::PlanningRound;
+use crate::rollout::traffic::lua_errors;
 use crate::rollout::traffic::release::ReleaseTraffic;
 use crate::rollout::traffic::verdict::finding::Harm;
-use crate::rollout::traffic::lua_errors;
-use crate::rollout::round::PlanningRound;
 use crate::rollout::{older_releases, on_failure};
 use crate::state::command::Command;
 use crate::state::operation::{NodeStep, OnFailure, Operation, Step, Verdict};
 use crate::state::progress::settle_command;
-use super::{is_enforced, is_watched_wave, passed_waves, reported_watch};
 
 /// Plans the reaction to harm and to failed probes, if there are any.
 pub(in crate::rollout) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {

@@ -58,7 +58,11 @@ impl Findings {
         request: &ConfigsRequest,
         install: &Install,
     ) -> Outcome {
-        let Install { plugin, to: version, .. } = install;
+        let Install {
+            plugin,
+            to: version,
+            ..
+        } = install;
         let configs: Vec<_> = (0..)
             .zip(&request.configs)
             .filter(|(_, config)| config.plugin == *plugin)
@@ -142,7 +146,13 @@ impl Findings {
         Ok(())
     }
 
-    fn add_rejection(&mut self, rejection: Rejection, scopes: &str, install: &Install, options: &InstallOptions) {
+    fn add_rejection(
+        &mut self,
+        rejection: Rejection,
+        scopes: &str,
+        install: &Install,
+        options: &InstallOptions,
+    ) {
         let Rejection { reason, is_certain } = rejection;
         let verb = if is_certain { "rejects" } else { "may reject" };
         let message = format!(

@@ -71,10 +71,9 @@ impl<'a> Takeover<'a> {
         self.ensure_no_masked_args()?;
 
         let running = self
-            .find_common(
-                read_complete_args,
-                |args| format!("the arguments [{}]", join_args(args)),
-            )
+            .find_common(read_complete_args, |args| {
+                format!("the arguments [{}]", join_args(args))
+            })
             .map_err(|fault| fault.hint("choose them with --server-args"))?;
         match running {
             Some(args) if args.is_empty() => {}

@@ -9,9 +9,9 @@
 
 use kctl_shared::statistics::{Share, Significance};
 
+use super::{ErrorClass, FADING_DIVISOR, PEER_GRACE_MS, RECENT_WINDOW_MS, is_shared_by_peers};
 use crate::rollout::traffic::verdict::change::{Change, MIN_BASELINE_ANSWERS};
 use crate::rollout::traffic::verdict::finding::Certainty;
-use super::{ErrorClass, FADING_DIVISOR, PEER_GRACE_MS, RECENT_WINDOW_MS, is_shared_by_peers};
 
 /// Fewer errors prove nothing, whatever their share.
 const MIN_ERRORS_TO_PROVE: u64 = 5;

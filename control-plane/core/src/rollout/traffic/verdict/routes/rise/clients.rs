@@ -127,7 +127,9 @@ impl Evidence<'_> {
     /// Whether the former release let requests through, judged by this node's latest answers before
     /// the change.
     fn has_admitted_lately(&self, subject: Subject) -> bool {
-        let RouteChange { node, at, reverted, .. } = self.change;
+        let RouteChange {
+            node, at, reverted, ..
+        } = self.change;
         let whole_past = past::collect(node, subject, at, reverted);
         let since_denials_changed = past::cut_at_last_turn(&whole_past, Symptom::Admissions);
         let (latest, _older) = past::split_in_halves(since_denials_changed);

@@ -8,12 +8,12 @@
 use kctl_shared::routes::{RouteCounts, Span};
 use kctl_shared::time::Timestamp;
 
-use crate::rollout::traffic::verdict::routes::symptom::Symptom;
-use crate::rollout::traffic::verdict::routes::RouteChange;
+use super::{Evidence, MIN_ROUTE_ANSWERS, select_spans_since, sum};
 use crate::rollout::traffic::verdict::finding::Patience;
+use crate::rollout::traffic::verdict::routes::RouteChange;
+use crate::rollout::traffic::verdict::routes::symptom::Symptom;
 use crate::rollout::traffic::verdict::shares::{FADING_DIVISOR, RECENT_WINDOW_MS};
 use crate::rollout::traffic::verdict::time::find_slow_limit_ms;
-use super::{Evidence, MIN_ROUTE_ANSWERS, select_spans_since, sum};
 
 /// The answers with a symptom must be spread over this time, unlike those of a single hiccup.
 const LASTING_MS: u64 = 2_000;

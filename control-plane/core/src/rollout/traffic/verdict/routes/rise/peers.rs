@@ -25,7 +25,11 @@ const RARE_PEER_GRACE_MS: u64 = 25_000;
 const MAX_PEER_LAG_MS: u64 = 11_000;
 
 /// Sums the peers' answers before the change, back to where the symptom's share last rose or fell.
-pub(super) fn sum_before(change: RouteChange<'_>, subject: Subject, symptom: Symptom) -> RouteCounts {
+pub(super) fn sum_before(
+    change: RouteChange<'_>,
+    subject: Subject,
+    symptom: Symptom,
+) -> RouteCounts {
     let mut total = RouteCounts::default();
     for peer in change.peers {
         let no_excluded_periods = &[];
@@ -36,7 +40,11 @@ pub(super) fn sum_before(change: RouteChange<'_>, subject: Subject, symptom: Sym
 }
 
 /// Sums the peers' answers since the change.
-pub(super) fn sum_since(change: RouteChange<'_>, subject: Subject, symptom: Symptom) -> RouteCounts {
+pub(super) fn sum_since(
+    change: RouteChange<'_>,
+    subject: Subject,
+    symptom: Symptom,
+) -> RouteCounts {
     let mut total = RouteCounts::default();
     for peer in change.peers {
         let from = peer.node_time(change.from);

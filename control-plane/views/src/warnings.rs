@@ -18,12 +18,7 @@ use crate::ViewSources;
 impl ViewSources<'_> {
     /// Collects all warnings about the operation.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
-        // Only the nodes that the operation may still wait for.
-        let mut nodes = operation.nodes();
-        nodes.retain(|node| {
-            !operation.phase.has_ended() && !operation.interventions.excused.contains_key(node)
-        });
-
+        let nodes = list_awaited_nodes(operation);
         let mut warnings = Vec::from_iter(self.warn_of_silent_nodes(operation, &nodes));
         warnings.extend(nodes.iter().filter_map(|node| self.warn_of_clone(node)));
         warnings.extend(self.warn_of_unchecked_traffic(operation));
@@ -33,6 +28,7 @@ impl ViewSources<'_> {
         }
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
+        // A node is blind if its agent cannot see all that the check on traffic needs.
         warnings.extend(self.warn_of_blind_nodes(operation, &nodes));
         warnings
     }
@@ -104,7 +100,8 @@ impl ViewSources<'_> {
     /// Without a database, people take their own configurations out before a removal, so kctl has
     /// no copy of them.
     fn warn_of_unrestored_configs(&self, operation: &Operation) -> Option<String> {
-        let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
+        let was_absent = operation.previous.is_none();
+        let undoes_removal = operation.undo_to.is_some() && was_absent;
         // `datastore` identifies a node's database, and is empty without one.
         let has_database = self
             .state
@@ -150,15 +147,17 @@ impl ViewSources<'_> {
         let Some(status) = self.fleet.status(node) else {
             return false;
         };
-        status.kong.role != KongRole::ControlPlane
-            && status
-                .found
+        let serves_requests = status.kong.role != KongRole::ControlPlane;
+        let unmanaged_plugins = &status.found;
+        // An external plugin runs in a plugin server.
+        serves_requests
+            && unmanaged_plugins
                 .iter()
-                .any(|found| found.plugin == *plugin && found.external)
+                .any(|unmanaged| unmanaged.plugin == *plugin && unmanaged.external)
     }
 
-    /// The warning about nodes whose Kong would serve requests without the plugin while its server
-    /// is down.
+    /// Warns of nodes whose Kong would serve requests without the plugin while its server is down.
+    /// `runtime` tells whether the release has such a server (Go) or not (Lua).
     pub fn warn_of_skipped_plugin(
         &self,
         operation: &Operation,
@@ -216,4 +215,14 @@ impl ViewSources<'_> {
             operation.plugin
         ))
     }
+}
+
+/// The nodes that the operation may still wait for. To *excuse* a node is to go on without it.
+fn list_awaited_nodes(operation: &Operation) -> BTreeSet<NodeId> {
+    if operation.phase.has_ended() {
+        return BTreeSet::new();
+    }
+    let mut nodes = operation.nodes();
+    nodes.retain(|node| !operation.interventions.excused.contains_key(node));
+    nodes
 }

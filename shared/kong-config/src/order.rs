@@ -1,13 +1,14 @@
 //! Orders the writes of plugin configurations so that Kong never rejects one with a conflict.
 //!
 //! Kong allows each id, each instance name, and each combination of plugin and scope only once. So
-//! an entity that gives up one of them is written before the entity that takes it. Otherwise
-//! entities are created and updated first and deleted last. So if a plugin moves from a service to
-//! its routes, no request passes without the plugin in between.
+//! an entity that gives up one of them is written before the entity that takes it.
 //!
-//! If instance names move in a circle, one entity is first written without its name. Apart from
-//! that, after each write every entity is in its old or its new state. The whole order can run
-//! again, from the start, at any time.
+//! Where no such conflict decides, creations and updates come before deletions. So if a plugin
+//! moves from a service to its routes, no request passes without the plugin in between.
+//!
+//! If instance names move in a circle, as when two entities swap theirs, one entity is first
+//! written without its name. Apart from that, after each write every entity is in its old or its
+//! new state. The whole order can run again, from the start, at any time.
 
 use std::collections::HashMap;
 
@@ -101,9 +102,9 @@ impl Sorter<'_> {
     ///
     /// A deletion has no blockers, and at most one update blocks a change, through the instance
     /// name. So the blocking updates form a chain, which is written from its end.
-    fn write_after_blockers(&mut self, index: usize) {
+    fn write_after_blockers(&mut self, first: usize) {
         let mut chain = Vec::new();
-        let mut next_in_chain = Some(index);
+        let mut next_in_chain = Some(first);
         while let Some(index) = next_in_chain {
             match self.state[index] {
                 State::Unvisited => {}
@@ -116,19 +117,24 @@ impl Sorter<'_> {
             }
             self.state[index] = State::Blocked;
             chain.push(index);
-
-            next_in_chain = None;
-            for blocker in self.find_blockers(index) {
-                if self.changes[blocker].action == Action::Delete {
-                    self.write(blocker);
-                } else {
-                    next_in_chain = Some(blocker);
-                }
-            }
+            next_in_chain = self.write_blocking_deletions(index);
         }
-        while let Some(index) = chain.pop() {
+        for index in chain.into_iter().rev() {
             self.write(index);
         }
+    }
+
+    /// Writes the deletions that block a change. Returns the update that still blocks it, if any.
+    fn write_blocking_deletions(&mut self, index: usize) -> Option<usize> {
+        let mut blocking_update = None;
+        for blocker in self.find_blockers(index) {
+            if self.changes[blocker].action == Action::Delete {
+                self.write(blocker);
+            } else {
+                blocking_update = Some(blocker);
+            }
+        }
+        blocking_update
     }
 
     /// The positions of the changes that free the instance name, id or scope that a change takes.

@@ -1,5 +1,5 @@
 //! What a certificate says: whom it identifies, and until when. `kctl-net` reads and issues
-//! certificates.
+//! certificates. A new machine gets its first one in exchange for a *join token*.
 
 use std::fmt;
 use std::str::FromStr;
@@ -42,8 +42,10 @@ impl Holder {
 
     /// Whether the agent with this nonce may use the certificate.
     pub fn is_valid_for_nonce(&self, nonce: &str) -> bool {
-        self.installation
-            .is_none_or(|own| own == Digest::of(nonce.as_bytes()))
+        match self.installation {
+            Some(installation) => installation == Digest::of(nonce.as_bytes()),
+            None => true,
+        }
     }
 }
 
@@ -146,16 +148,16 @@ impl CertificateReport {
         (until_ms > 0).then_some(Self { validity, failure })
     }
 
-    /// The warning, if one is due. `subject`: "its certificate", for example.
-    pub fn condition(&self, subject: &str, now: Timestamp) -> Option<Condition> {
-        let ending = || format!("{subject} {}", self.validity.describe_expiry(now));
+    /// The warning, if one is due. Its message begins with `label`, such as "its certificate".
+    pub fn condition(&self, label: &str, now: Timestamp) -> Option<Condition> {
+        let describe_expiry = || format!("{label} {}", self.validity.describe_expiry(now));
         let (code, message) = match &self.failure {
             Some(why) => (
                 Code::RENEWAL_FAILED,
-                format!("{}, and its renewal fails: {why}", ending()),
+                format!("{}, and its renewal fails: {why}", describe_expiry()),
             ),
             None if self.validity.expires_soon(now, EXPIRY_NOTICE_MS) => {
-                (Code::CERTIFICATE_EXPIRING, ending())
+                (Code::CERTIFICATE_EXPIRING, describe_expiry())
             }
             None => return None,
         };

@@ -30,13 +30,13 @@ pub(super) fn config_task(
 ) -> Option<ConfigTask> {
     let revision = group.configs.current()?;
     let (applier, grant) = group.configs.applier.as_ref()?;
-    let is_writer = applier == node || group.configs.in_files;
+    let has_own_file = group.configs.in_files;
+    let is_writer = applier == node || has_own_file;
     if !is_writer {
         return None;
     }
 
-    // Once Kong has the revision, the agent only compares. With `heal`, it also reverts what others
-    // change in Kong.
+    // Once Kong has the revision, the agent only compares.
     let counts_as_applied = revision.applied.is_some()
         || (group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted());
     Some(ConfigTask {
@@ -44,11 +44,13 @@ pub(super) fn config_task(
         revision: revision.number,
         set: revision.set,
         write: !counts_as_applied,
-        heal: group.configs.heal || group.configs.in_files,
+        // To heal is to revert what others change. That is optional only for a database.
+        heal: group.configs.heal || has_own_file,
         except: suspended_plugins(state, group),
         // An applied revision lists the configurations that Kong has rejected.
         refused: revision.applied.clone().unwrap_or_default(),
-        held: group.hold.is_some() || (group.configs.in_files && state.is_held(node)),
+        // A hold on one node protects its file, but not the database that the group shares.
+        held: group.hold.is_some() || (has_own_file && state.is_held(node)),
     })
 }
 

@@ -1,5 +1,5 @@
 //! Moves an operation through its current step: dispatches nodes, and records their verdicts.
-//! [`barrier`] ends the step, and [`rerouting`] changes to other steps.
+//! `barrier.rs` has the check that ends a step, and `rerouting.rs` changes to other steps.
 //!
 //! The operation's *cursor* is its current step. To *dispatch* a node is to give it a *grant*, the
 //! log position that allows it to act. To *settle* it is to record its verdict. A person can *hold*
@@ -150,9 +150,10 @@ fn ensure_dispatchable(
     Ok(())
 }
 
-/// Whether the node has a grant, and no retry is due. Only the steps of a rollback or removal retry
-/// a node. With any other second dispatch, a success that the node has reported under its first
-/// grant would count for the new one.
+/// Whether the node was already dispatched, and no retry is due. Only rollbacks and removals retry.
+///
+/// A verdict does not name its grant. So after a duplicate dispatch, a verdict on the first grant
+/// would count for the second, which the agent has not seen yet.
 fn is_too_early_to_dispatch_again(step: &Step, entry: &NodeStep, at: LogStamp) -> bool {
     let (Some(_), Some(dispatched_at)) = (entry.grant, entry.dispatched_at) else {
         return false;

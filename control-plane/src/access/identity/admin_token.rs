@@ -16,18 +16,18 @@ use kctl_shared::time::Timestamp;
 
 use super::{MemberIdentity, NEW_AUTHORITY_FILE, load_or_create_authority};
 
-/// In the data directory: the first administrator's token, until it was used. An empty file asks
-/// the leader for a new one.
-const ADMIN_TOKEN_FILE: &str = "admin-token";
+/// The file in the data directory that holds a generated token until it is used. An operator who
+/// creates this file empty asks the leader for a new token.
+const GENERATED_TOKEN_FILE: &str = "admin-token";
 /// How long the first administrator may take to log in. Then the leader creates a new token.
 const FIRST_LOGIN_MS: u64 = DAY_MS;
-/// The lifetime of a token from `admin_token_file`.
+/// The lifetime of a token from the setting `tls.admin_token_file`.
 const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 
 /// Where the first administrator's token comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TokenOrigin {
-    /// The operator provides it in `admin_token_file`.
+    /// The operator provides it through the setting `tls.admin_token_file`.
     Configured,
     /// The leader generates and prints it, so it is good for only one login.
     Generated,
@@ -73,8 +73,23 @@ impl MemberIdentity {
             let has_admin = tokens.any(|token| is_cluster_admin(token) && token.is_valid(now));
             (state.access.required, has_admin)
         });
-        let is_secured = self.consensus.with_state(|state| state.access.is_secured());
+        self.create_token_if_needed(has_admin).await?;
 
+        if requires_credentials {
+            self.delete_used_admin_token();
+            // A login to the dashboard needs the cluster's encryption key (in `vault`) for its
+            // session cookie. Only the leader can create that key.
+            if self.is_leader() {
+                self.vault.ensure_key().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// On the leader, creates a token if the operator asks for one, or if no administrator could
+    /// log in to an encrypted cluster. `has_admin` says whether one has a valid token.
+    async fn create_token_if_needed(&self, has_admin: bool) -> Result<(), Fault> {
+        let is_secured = self.consensus.with_state(|state| state.access.is_secured());
         let is_token_requested = is_secured && self.is_token_file_empty();
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
         if needs_token && self.is_leader() {
@@ -86,20 +101,11 @@ impl MemberIdentity {
                 self.secure_new_cluster().await?;
             }
         }
-
-        if requires_credentials {
-            self.delete_used_admin_token();
-            // A login to the dashboard needs the vault's key, which encrypts the session cookie.
-            // Only the leader can create that key.
-            if self.is_leader() {
-                self.vault.ensure_key().await?;
-            }
-        }
         Ok(())
     }
 
     fn is_token_file_empty(&self) -> bool {
-        self.file(ADMIN_TOKEN_FILE)
+        self.file(GENERATED_TOKEN_FILE)
             .metadata()
             .is_ok_and(|file| file.len() == 0)
     }
@@ -184,7 +190,7 @@ impl MemberIdentity {
 
     fn write_admin_token(&self, token: &Token) -> Result<(), Fault> {
         let text = format!("{token}\n");
-        write_private(&self.file(ADMIN_TOKEN_FILE), text.as_bytes()).map_err(|e| {
+        write_private(&self.file(GENERATED_TOKEN_FILE), text.as_bytes()).map_err(|e| {
             Fault::new(
                 Code::IO,
                 format!("cannot write the first administrator's token: {e}"),
@@ -210,7 +216,7 @@ impl MemberIdentity {
 
     /// Deletes the file with the first administrator's token once it was used.
     fn delete_used_admin_token(&self) {
-        let path = self.file(ADMIN_TOKEN_FILE);
+        let path = self.file(GENERATED_TOKEN_FILE);
         let Some(token) = std::fs::read_to_string(&path)
             .ok()
             .and_then(|text| text.parse::<Token>().ok())

@@ -1,4 +1,5 @@
-//! Sets a handler's PRIORITY or a schema's name, for `--priority` and `--as`.
+//! Sets a handler's PRIORITY or a schema's name, for `--priority` and `--as`. The latter makes an
+//! *instance*: a copy of the *original* plugin under another name.
 //!
 //! A module may build its table in any way. So its whole source becomes a function, and the code
 //! after it changes the result:
@@ -20,39 +21,39 @@ use super::Changes;
 
 /// Goes on the first line of the source, so that line numbers stay.
 const HEAD: &str = "local as_written = function(...) ";
-const PRIORITY: &str = "\nend\n\n-- Added by kctl for --priority.\n\
+const BEFORE_PRIORITY: &str = "\nend\n\n-- Added by kctl for --priority.\n\
     local handler = as_written(...)\n\
     handler.PRIORITY = ";
-const PRIORITY_END: &str = "\nreturn handler\n";
-/// It copies the table, which may belong to a module that other plugins use too.
-const NAME: &str = "\nend\n\n-- Added by kctl for --as.\n\
+const AFTER_PRIORITY: &str = "\nreturn handler\n";
+/// This Lua code copies the table, which may belong to a module that other plugins use too.
+const BEFORE_NAME: &str = "\nend\n\n-- Added by kctl for --as.\n\
     local schema = {}\n\
     for key, value in pairs(as_written(...)) do schema[key] = value end\n\
     schema.name = \"";
-const NAME_END: &str = "\"\nreturn schema\n";
-const ORIGINAL: &str = "\n-- Added by kctl for --as: this is an instance of ";
+const AFTER_NAME: &str = "\"\nreturn schema\n";
+const BEFORE_ORIGINAL_NAME: &str = "\n-- Added by kctl for --as: this is an instance of ";
 
 /// Adds to a handler's source a comment with the original plugin, and the code that sets PRIORITY.
 pub(super) fn wrap_handler(source: &[u8], changes: &Changes) -> Vec<u8> {
     let note = changes
         .original
         .as_ref()
-        .map(|name| format!("{ORIGINAL}{name}\n"))
+        .map(|name| format!("{BEFORE_ORIGINAL_NAME}{name}\n"))
         .unwrap_or_default();
     let source = [source, note.as_bytes()].concat();
     match changes.priority {
-        Some(priority) => add_wrapper(&source, &format!("{PRIORITY}{priority}{PRIORITY_END}")),
+        Some(priority) => add_wrapper(&source, &format!("{BEFORE_PRIORITY}{priority}{AFTER_PRIORITY}")),
         None => source,
     }
 }
 
 /// The reverse of [`wrap_handler`]: returns the source as written, and the changes.
 pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
-    let (source, priority) = match strip_wrapper(source, PRIORITY, PRIORITY_END) {
+    let (source, priority) = match strip_wrapper(source, BEFORE_PRIORITY, AFTER_PRIORITY) {
         Some((inner, priority)) => (inner, Some(priority)),
         None => (source.to_vec(), None),
     };
-    let (source, original) = match split_off_last_value::<String>(&source, ORIGINAL, "\n") {
+    let (source, original) = match split_off_last_value::<String>(&source, BEFORE_ORIGINAL_NAME, "\n") {
         Some((rest, name)) if PluginName::parse_original(&name).is_ok() => {
             (rest.to_vec(), Some(name))
         }
@@ -62,12 +63,12 @@ pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
 }
 
 pub(super) fn wrap_schema(source: &[u8], name: &PluginName) -> Vec<u8> {
-    add_wrapper(source, &format!("{NAME}{name}{NAME_END}"))
+    add_wrapper(source, &format!("{BEFORE_NAME}{name}{AFTER_NAME}"))
 }
 
 /// The source without what [`wrap_schema`] added.
 pub(super) fn unwrap_schema(source: &[u8]) -> Vec<u8> {
-    strip_wrapper::<PluginName>(source, NAME, NAME_END)
+    strip_wrapper::<PluginName>(source, BEFORE_NAME, AFTER_NAME)
         .map_or_else(|| source.to_vec(), |(inner, _)| inner)
 }
 

@@ -32,7 +32,7 @@ pub struct Catalog {
     pub servers: Servers,
     /// With a lock, only its rocks can be fetched.
     pub lock: Option<LockFile>,
-    /// A rock with C modules is taken as a binary rock.
+    /// `--allow-native`: rocks with C modules are accepted, if they are already compiled.
     pub allows_native: bool,
     /// By the name that was asked for: `NAME` or `USER/NAME`.
     rocks: BTreeMap<(String, RockVersion), Rock>,
@@ -88,8 +88,8 @@ impl Catalog {
 
     /// The versions of a rock, the preferred one first.
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
-        if let Some(file) = &self.lock {
-            return Ok(Vec::from_iter(find_locked_version(file, wanted)));
+        if let Some(lock) = &self.lock {
+            return Ok(Vec::from_iter(find_locked_version(lock, wanted)));
         }
         let mut versions = Vec::new();
         for Offer { file, .. } in self.servers.find(wanted).await? {
@@ -103,7 +103,7 @@ impl Catalog {
     /// The preferred version that `wanted` admits.
     pub async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         match &self.lock {
-            Some(file) => Ok(file.rock(wanted)?.version.clone()),
+            Some(lock) => Ok(lock.rock(wanted)?.version.clone()),
             None => Ok(self.servers.choose(wanted).await?.file.version),
         }
     }
@@ -113,9 +113,9 @@ impl Catalog {
         if let Some(rock) = self.rocks.get(&(name.to_owned(), version.clone())) {
             return Ok(rock.clone());
         }
-        if let Some((file, locked)) = self.find_in_lock(name) {
+        if let Some((lock, locked)) = self.find_in_lock(name) {
             return self
-                .fetch_locked(name, &locked.clone(), &file.label.clone())
+                .fetch_locked(name, &locked.clone(), &lock.label.clone())
                 .await;
         }
         self.fetch_unlocked(name, version).await
@@ -149,33 +149,34 @@ impl Catalog {
         }
     }
 
-    /// Checks a downloaded file against the lock and its own rockspec, and stores it as `wanted`.
+    /// Checks a downloaded file against the lock and its own rockspec, and remembers it under
+    /// `requested_name`, which is `NAME` or `USER/NAME`.
     pub fn add(
         &mut self,
-        wanted: &str,
+        requested_name: &str,
         Offer { server, file }: Offer,
         bytes: &[u8],
     ) -> Result<Rock, Fault> {
-        let name = file.to_string();
+        let file_name = file.to_string();
         let sha256 = Digest::of(bytes);
         let recorded_server = match &self.lock {
             Some(lock) => {
                 let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
-                let what = format!("the digest of {name} from {}", server.address());
+                let what = format!("the digest of {file_name} from {}", server.address());
                 lock.check(&what, &sha256, &find_locked_digest(locked, &file))?;
                 self.choose_server_to_record(&server, locked)
             }
             None => server.label.clone(),
         };
 
-        let path = self.store(&name, bytes)?;
+        let path = self.store(&file_name, bytes)?;
         let info = self.read_rockspec(&path, &file, &server)?;
         let entry = LockedRock {
             name: file.name.clone(),
             namespace: server.namespace.clone(),
             version: file.version.clone(),
             server: recorded_server,
-            file: name,
+            file: file_name,
             sha256,
             license: info.license.clone(),
             source: None,
@@ -187,7 +188,7 @@ impl Catalog {
             path,
         };
         self.rocks
-            .insert((wanted.to_owned(), file.version), rock.clone());
+            .insert((requested_name.to_owned(), file.version), rock.clone());
         Ok(rock)
     }
 
@@ -207,8 +208,8 @@ impl Catalog {
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
-        // `needs_build` holds the reason why kctl cannot pack the rock. If the rock is built
-        // already, its rockspec's reason no longer applies, and only native code is one.
+        // `needs_build` says why kctl cannot pack the rock. For a rock that is already built, the
+        // rockspec's build steps do not matter. Only native code in it can still prevent packing.
         if file.is_built() {
             info.needs_build = self.find_forbidden_native_code(path);
         }
@@ -258,10 +259,10 @@ impl Catalog {
             .fetch_sources(&self.servers.http, locked_commit)
             .await?;
 
-        if let Some((file, _)) = lock_entry {
+        if let Some((lock, _)) = lock_entry {
             let locked_source = locked_source
-                .ok_or_else(|| file.mismatch_error(&format!("it has no source for {name}")))?;
-            ensure_source_matches_lock(file, &source, locked_source)?;
+                .ok_or_else(|| lock.mismatch_error(&format!("it has no source for {name}")))?;
+            ensure_source_matches_lock(lock, &source, locked_source)?;
         }
 
         rock.path = self.store(&format!("{}-{version}.src.rock", rock.entry.name), &bytes)?;

@@ -30,9 +30,10 @@ pub fn intended_names(list: &str) -> Vec<String> {
     names
 }
 
-/// The names that `plugins` needs to load what `custom_plugins` loaded before Kong 0.14: that key
-/// only ever added names to the plugins that come with Kong. `plugins` is the value of a `plugins`
-/// line in the same file.
+/// The names that `plugins` needs so that the file works without its `custom_plugins` line.
+///
+/// Before Kong 0.14, that key added names to the bundled plugins. So `custom_plugins = stamp` gives
+/// `bundled` and `stamp`. If the file also has a `plugins` line, its names replace `bundled`.
 pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str) -> Vec<String> {
     let mut names = plugins.map_or_else(|| vec!["bundled".to_owned()], intended_names);
     for name in intended_names(custom_plugins) {
@@ -45,7 +46,7 @@ pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str)
 
 /// The first wrong name that Kong reads from the list: one with quotation marks, or else one with
 /// blanks or brackets. Skips lists with placeholders that another tool fills in, and lists that
-/// begin with `off`.
+/// begin with `off`, which turns all plugins off.
 pub(super) fn find_wrong_name(list: &str) -> Option<&str> {
     let is_off = list
         .split(',')

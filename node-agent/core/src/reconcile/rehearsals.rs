@@ -30,7 +30,8 @@ pub struct Rehearsals {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
 }
 
-/// Selects the rehearsals for the preflight of `wanted`, which changes `plugins`.
+/// Selects the rehearsals for one preflight. `wanted` is the whole list that it tests, and
+/// `plugins` are the ones that change in that list.
 pub fn select(
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
@@ -72,17 +73,31 @@ fn find_obstacle(
     if observed.kong.facts.state == KongState::Down {
         return Some("Kong does not run on the node");
     }
-    // Without a former release, there are no files to check.
-    let former = observed.proven.listed.get(plugin)?;
-    // With the method `path`, the agent has no copy of its own. So a new release at the same path
+    let running_releases = &observed.proven.listed;
+    match running_releases.get(plugin) {
+        Some(former) if has_lost_files(plugin, former, release, observed) => {
+            Some("the files of the former release were overwritten")
+        }
+        _ => None,
+    }
+}
+
+/// Whether the files of the `former` release are no longer intact on the node.
+fn has_lost_files(
+    plugin: &PluginName,
+    former: &ReleaseRef,
+    release: &ReleaseRef,
+    observed: &NodeObservation,
+) -> bool {
+    // With `--method path`, the agent has no copy of its own. So a new release at the same path
     // has replaced the former files.
     let is_overwritten =
         matches!(former.method, Method::Path { .. }) && former.method == release.method;
     let is_damaged = observed
         .damaged
         .get(plugin)
-        .is_some_and(|placements| placements.contains(&former.placement()));
-    (is_overwritten || is_damaged).then_some("the files of the former release were overwritten")
+        .is_some_and(|damaged_copies| damaged_copies.contains(&former.placement()));
+    is_overwritten || is_damaged
 }
 
 /// Whether `newer` ends the `tasks` that began under `spec`.
@@ -124,7 +139,8 @@ pub(super) fn postpone_for_way_back(
     awaiting_reload: &[&PluginPlanner<'_>],
     spec: &NodeSpec,
 ) {
-    // Only its preflight and its reload count here, because fetches run first anyway.
+    // A rehearsal could delay the preflight or the reload of a way back. It cannot delay a
+    // download, because the agent runs those first.
     let is_way_back_due = actions
         .iter()
         .flat_map(plugins_under_test)

@@ -38,47 +38,57 @@ impl PluginReport<'_> {
         node_spec: &NodeSpec,
         current_step: Option<StepWord>,
     ) -> PluginStatus {
-        let Self {
-            plugin,
-            spec,
-            observed,
-            attempts,
-        } = *self;
         let mut status = self.compose_observed();
-
         if let Some(step) = current_step {
-            status.word = step;
-            // Keep showing why earlier tries had to wait. The pauses between tries are short, so
-            // users would hardly see the reason otherwise. A try that has come as far as verifying
-            // the reload (`Proving`) has passed the obstacle.
-            status.waiting = match step {
-                StepWord::Proving => None,
-                _ => attempts.repeated_wait(plugin, spec.grant).cloned(),
-            };
-        } else if reconcile::is_foreign(plugin, spec, observed) {
-            // Others have listed the plugin. If kctl was to take it over and the preflight for that
-            // has failed, keep that failure.
-            let has_failed_preflight = status.failure.is_some() && spec.preflight.is_some();
-            if !has_failed_preflight {
-                let message =
-                    format!("{plugin} is in this node's `plugins`, but kctl did not add it");
-                status.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
-            }
-            status.word = StepWord::Failed;
-        } else if spec.operation.is_empty() && reconcile::is_held(plugin, spec, observed) {
-            // The control plane was restored from a backup, and no operation changes the plugin.
-            let message = format!(
-                "{plugin} on this node differs from the restored control plane; kctl changes \
-                 nothing until you decide which one is right"
-            );
-            status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
-            status.word = StepWord::Held;
+            self.show_current_step(step, &mut status);
+        } else if reconcile::is_foreign(self.plugin, self.spec, self.observed) {
+            self.show_listed_by_others(&mut status);
+        } else if self.is_held_after_restore() {
+            self.show_held_after_restore(&mut status);
         } else if status.failure.is_none() {
             let too_many_old_workers =
-                reconcile::old_workers::find_obstacle(plugin, node_spec, observed);
+                reconcile::old_workers::find_obstacle(self.plugin, node_spec, self.observed);
             status.waiting = too_many_old_workers.or(status.waiting);
         }
         status
+    }
+
+    fn show_current_step(&self, step: StepWord, status: &mut PluginStatus) {
+        status.word = step;
+        status.waiting = match step {
+            // This try is already verifying its reload, so it has passed any obstacle.
+            StepWord::Proving => None,
+            // Keep showing why earlier tries had to wait. The pauses between tries are short, so
+            // users would hardly see the reason otherwise.
+            _ => self.attempts.repeated_wait(self.plugin, self.spec.grant).cloned(),
+        };
+    }
+
+    fn show_listed_by_others(&self, status: &mut PluginStatus) {
+        status.word = StepWord::Failed;
+        // If kctl was to take the plugin over and the test for that has failed, keep that failure.
+        let has_failed_preflight = status.failure.is_some() && self.spec.preflight.is_some();
+        if !has_failed_preflight {
+            let plugin = self.plugin;
+            let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
+            status.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
+        }
+    }
+
+    /// Whether the agent leaves the plugin alone because the cluster was restored from a backup.
+    fn is_held_after_restore(&self) -> bool {
+        let has_no_operation = self.spec.operation.is_empty();
+        has_no_operation && reconcile::is_held(self.plugin, self.spec, self.observed)
+    }
+
+    fn show_held_after_restore(&self, status: &mut PluginStatus) {
+        let plugin = self.plugin;
+        let message = format!(
+            "{plugin} on this node differs from the restored control plane; kctl changes \
+             nothing until you decide which one is right"
+        );
+        status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
+        status.word = StepWord::Held;
     }
 
     /// The status according to the observation and the past attempts alone.
@@ -173,6 +183,7 @@ impl PluginReport<'_> {
         if self.spec.enabled.is_some() {
             return false;
         }
+        // After a failed reload, the agent restores the former list, which may have the plugin.
         self.observed.rollback_due || !reconcile::is_gone(self.plugin, self.spec, self.observed)
     }
 
@@ -201,7 +212,8 @@ impl PluginReport<'_> {
         }
     }
 
-    /// The releases whose files are on the node.
+    /// The releases whose files are on the node. The agent stores them by *placement*: a digest
+    /// with the method that installed it.
     fn staged_releases(&self) -> BTreeSet<ReleaseRef> {
         let Some(stored) = self.observed.stored.get(self.plugin) else {
             return BTreeSet::new();

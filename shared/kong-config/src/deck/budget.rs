@@ -7,8 +7,8 @@ use super::problem::{FatalError, fail};
 /// routes have fewer.
 const MAX_VALUES: usize = 5_000_000;
 
-/// Copies of values through anchors, merge keys and shared configurations: 100,000 plugins that
-/// share ten values each. A few lines can ask for billions.
+/// The limit on values that anchors, merge keys and shared configurations copy. It is enough for
+/// 100,000 plugins that share ten values each.
 const MAX_COPIES: usize = 1_000_000;
 
 /// Text of this length takes as much memory as a value.
@@ -42,7 +42,7 @@ impl Size {
         }
     }
 
-    /// Adds an entry of a map, or an element of a list, whose key is empty.
+    /// The size of this map or list with one more `child`. For a list, pass an empty `key`.
     #[must_use]
     pub fn with_child(self, key: &str, child: Self) -> Self {
         Self {

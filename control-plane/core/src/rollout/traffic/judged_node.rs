@@ -1,8 +1,8 @@
-//! One node with the findings about a change, and what its measurements of that change cover.
+//! Tells how much traffic one node has measured since a change, and whether to wait for more.
 //!
-//! A *finding* is harm that the verdict has seen or suspects. An agent counts *requests* by one
+//! A *finding* is harm that the leader has seen or suspects. An agent counts *requests* by one
 //! source, and learns their statuses (the *answers*) from another, so the two numbers may differ. A
-//! *watch* is the time for which a change waits for traffic.
+//! *watch* is the time for which the leader observes traffic before it accepts a change.
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
@@ -17,7 +17,7 @@ pub(super) struct JudgedNode<'a> {
     /// `None` unless the agent reports on the routes of the change.
     pub routes: Option<NodeRoutes<'a>>,
     pub changed_at: Timestamp,
-    /// Since when all requests meet the change.
+    /// From this time on, all of Kong's workers have the change.
     pub served_at: Timestamp,
     /// Gravest first.
     pub findings: Vec<Finding>,
@@ -26,21 +26,21 @@ pub(super) struct JudgedNode<'a> {
 impl<'a> JudgedNode<'a> {
     /// Counts all requests of the node since the change.
     pub fn count_requests(&self) -> u64 {
-        let since = self.traffic.history.since(self.changed_at);
-        since.requests.max(since.answers())
+        let counts = self.traffic.history.since(self.changed_at);
+        counts.requests.max(counts.answers())
     }
 
     /// Whether the statuses of the requests since the change are known, or of a fair sample.
     pub fn has_statuses(&self) -> bool {
         let report = self.traffic.report;
-        let since = self.traffic.history.since(self.changed_at);
+        let counts = self.traffic.history.since(self.changed_at);
         let can_read_statuses = report.blind_spots.statuses.is_none();
         // A buffered access log lags behind, so any answer from it is enough.
         if report.are_statuses_delayed && can_read_statuses {
-            return since.answers() > 0;
+            return counts.answers() > 0;
         }
         // Otherwise at least half of the requests need a status.
-        2 * since.answers() >= since.requests
+        2 * counts.answers() >= counts.requests
     }
 
     /// Whether the agent could assign the answers to routes.
@@ -57,9 +57,9 @@ impl<'a> JudgedNode<'a> {
         &self,
         ms: u64,
     ) -> impl Iterator<Item = (&'a RouteKey, &'a RouteTraffic)> {
-        self.routes.into_iter().flat_map(move |node| {
-            node.watched.listed.iter().filter(move |(_, route)| {
-                predict_requests(node, &route.series, self.changed_at, ms) >= ROUTE_REQUESTS
+        self.routes.into_iter().flat_map(move |routes| {
+            routes.watched.listed.iter().filter(move |(_, route)| {
+                predict_requests(routes, &route.series, self.changed_at, ms) >= ROUTE_REQUESTS
             })
         })
     }
@@ -80,7 +80,7 @@ impl<'a> JudgedNode<'a> {
         can_report_routes && self.traffic.is_busy(self.changed_at, now) && watched_ms < limit_ms
     }
 
-    /// Whether the change waits for requests on its routes, after `watched_ms` of waiting.
+    /// Whether the watch, which has lasted `watched_ms`, needs more requests on the changed routes.
     /// Suspected harm extends the wait if it `is_relevant`.
     pub fn awaits_routes(
         &self,
@@ -89,11 +89,11 @@ impl<'a> JudgedNode<'a> {
         now: Timestamp,
         is_relevant: impl Fn(Harm) -> bool,
     ) -> bool {
-        let Some(node) = self.routes else {
+        let Some(routes) = self.routes else {
             return self.awaits_first_route_report(length, watched_ms, now);
         };
         let watch = RouteWatch {
-            node,
+            node: routes,
             length,
             changed_at: self.changed_at,
             served_at: self.served_at,

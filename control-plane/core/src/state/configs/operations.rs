@@ -20,7 +20,7 @@ use kctl_shared::time::Timestamp;
 
 use super::Configs;
 use crate::state::command::LogStamp;
-use crate::state::history::Revision;
+use crate::state::history::Revision as HistoryEntry;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, StepKind};
 
@@ -52,40 +52,41 @@ pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
 /// When the plugin was installed again after its last removal, unless an undo did that.
 fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
     let history = history_of(group, plugin);
-    let last_removal = history.iter().rposition(Revision::is_removal)?;
+    let last_removal = history.iter().rposition(HistoryEntry::is_removal)?;
     let install = history.get(last_removal + 1)?;
     let is_undo = install.undo_to.is_some();
     if is_undo { None } else { Some(install.at) }
 }
 
-fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [Revision] {
+fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [HistoryEntry] {
     let entry = group
         .history
         .iter()
         .find(|(name, _)| name.as_str() == plugin);
-    entry.map_or(&[], |(_, revisions)| revisions)
+    entry.map_or(&[], |(_, history)| history)
 }
 
 /// Whether the configurations of `plugin` must be left alone: the plugin is being removed,
 /// installed for the first time, or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
-    let Some((_, installed)) = group
+    let Some((_, record)) = group
         .plugins
         .iter()
         .find(|(name, _)| name.as_str() == plugin)
     else {
+        // kctl has either removed the plugin, or never installed it, as with a bundled one.
         return history_of(group, plugin)
             .last()
-            .is_some_and(Revision::is_removal);
+            .is_some_and(HistoryEntry::is_removal);
     };
 
     // A finishing operation waits for agents to write the configurations.
     if group.configs.finishing.contains_key(plugin) {
         return false;
     }
-    let is_first_install = installed.release.is_none();
+    let is_first_install = record.release.is_none();
     let is_being_removed = state
-        .running_operation(installed)
+        .running_operation(record)
         .is_some_and(|operation| operation.kind == OperationKind::Remove);
     is_first_install || is_being_removed
 }

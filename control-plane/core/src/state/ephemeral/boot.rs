@@ -1,8 +1,8 @@
 //! Computes the desired state (*spec*) with which the Kong of an ephemeral node, such as a
 //! container, starts.
 //!
-//! The node may not be registered yet. Its arrival is then simulated on a partial copy of the
-//! state, so that it starts with the plugins that it would get after a real arrival.
+//! Such a node *arrives* when it registers and joins its group's running operations. If it has not
+//! arrived yet, that is simulated on a partial copy of the state, to see which plugins it will get.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ use crate::state::operation::StepKind;
 
 /// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
 pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
-    // The nonce identifies the installation of the agent. A silent node has to arrive again.
+    // The nonce identifies the installation of the agent. Operations go on without a node that has
+    // stopped reporting (`silent_since`), so it has to arrive again.
     let is_registered = state
         .nodes
         .get(node)
@@ -26,7 +27,8 @@ pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> 
         return node_spec(state, node);
     }
 
-    // Leave out the tasks: another agent may still work on them under the same node name.
+    // Leave out the tasks that write Kong's plugin configurations: another agent may still work on
+    // them under the same node name.
     NodeSpec {
         task: None,
         configs: None,
@@ -62,14 +64,15 @@ fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> Clust
         .flat_map(|operation| operation.previous.iter().chain([&operation.release]));
     let releases = copy_entries(&state.releases, installed.chain(changing));
 
-    // The node's place in a removal depends on which other nodes have an Admin API.
-    let steps = operations
+    // In a removal, nodes with an Admin API unload the plugin first. So choosing this node's step
+    // needs the records of the other nodes.
+    let unload_steps = operations
         .values()
         .flat_map(|operation| &operation.steps)
         .filter(|step| step.kind == StepKind::Disable);
     let nodes = copy_entries(
         &state.nodes,
-        steps.flat_map(|step| step.nodes.keys()).chain([node]),
+        unload_steps.flat_map(|step| step.nodes.keys()).chain([node]),
     );
 
     ClusterState {

@@ -17,8 +17,11 @@ const TABLE_ENDS: [&str; 6] = ["}", END_OF_FILE, "local", "return", "if", "for"]
 
 impl<'a> Parser<'a, '_> {
     pub(super) fn read_expression(&mut self) -> NodeId {
-        self.descend(Self::read_or)
-            .unwrap_or_else(|| self.add(Kind::Unknown))
+        match self.descend(Self::read_or) {
+            Some(expression) => expression,
+            // The code is nested too deeply, so nothing was read.
+            None => self.add(Kind::Unknown),
+        }
     }
 
     fn read_or(&mut self) -> NodeId {
@@ -116,6 +119,7 @@ impl<'a> Parser<'a, '_> {
         self.add(kind)
     }
 
+    /// Reads a name, and links it to its variable and to the last assignment to that variable.
     pub(super) fn read_variable(&mut self) -> NodeId {
         let name = self.read_name();
         let variable = self.variables.resolve(name);
@@ -124,6 +128,7 @@ impl<'a> Parser<'a, '_> {
             Variable::Local(local) => Kind::LocalUse { local, assignment },
             Variable::Global(name) => Kind::Global {
                 name,
+                // The last declaration tells which locals are in scope here.
                 scope: self.variables.last_local(),
                 access: self.classify_read(name),
                 assignment,
@@ -150,7 +155,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// Reads a variable or parentheses, with the members and calls that follow.
+    /// Reads a variable or parentheses, with the members and calls that follow: `a.b[c]:d(e)`.
     pub(super) fn read_path(&mut self) -> NodeId {
         let start = self.at;
         let mut value = if self.accept("(") {
@@ -168,6 +173,7 @@ impl<'a> Parser<'a, '_> {
             } else if self.accept("[") {
                 self.read_index(start, value)
             } else if !is_at_label && self.accept(":") {
+                // `a:b(c)` means `a.b(a, c)`.
                 let method = self.read_member(start, value);
                 self.read_call(start, method, vec![value])
             } else if self.peek(0) == "(" || self.is_at_bare_argument() {
@@ -286,13 +292,14 @@ impl<'a> Parser<'a, '_> {
         (self.at > start).then_some(item)
     }
 
-    /// Reads the parameters and the body of a function.
+    /// Reads the parameters and the body of a function. A method has the implicit parameter `self`.
     pub(super) fn read_function(
         &mut self,
         start: usize,
         implicit_parameter: Option<&'a str>,
     ) -> NodeId {
         let outer = self.context;
+        // Each `return` in the body is recorded as an assignment to this node.
         let result = self.add(Kind::Result);
         self.context.result = result;
         self.context.is_in_function = true;

@@ -4,6 +4,10 @@
 //! is a run of a route's answers that the agent has summed up, with the times of the first and the
 //! last. An agent with many routes *omits* the small ones from its report, unless their answers
 //! have changed.
+//!
+//! Peers are other nodes. The [`Subject`] selects the requests, usually those of one route. The
+//! [`Evidence`] counts their answers `before` and `since` the change, on the node and on its peers.
+//! A *share* is the hits among some answers, and a *rise* is a share that has grown.
 
 use kctl_shared::routes::{RouteCounts, Span};
 use kctl_shared::statistics::Significance;
@@ -17,7 +21,7 @@ use crate::rollout::traffic::verdict::routes::symptom::Symptom;
 use crate::rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, Subject};
 use crate::rollout::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
-/// Peers may have missed an outage with at most this chance. Outages are rare to begin with.
+/// The highest p-value at which the node counts as worse than its peers.
 const PEER_CHANCE: f64 = 5e-3;
 /// Peers that seldom serve a route get this long to show an outage of its upstream.
 const RARE_PEER_GRACE_MS: u64 = 25_000;
@@ -47,6 +51,7 @@ pub(super) fn sum_since(
 ) -> RouteCounts {
     let mut total = RouteCounts::default();
     for peer in change.peers {
+        // Spans are timed by the peer's clock, but the change by the leader's.
         let from = peer.node_time(change.from);
         for span in peer.spans(subject).iter().filter(|span| span.last > from) {
             // A span that began before the change counts only if it has hits. Good answers in it
@@ -60,6 +65,7 @@ pub(super) fn sum_since(
 }
 
 impl<'a> Evidence<'a> {
+    /// Whether the peers show the rise too, so that the change is not its cause.
     pub(super) fn is_shared_by_peers(&self) -> bool {
         let rise = self
             .share(self.since)
@@ -125,12 +131,13 @@ impl<'a> Evidence<'a> {
         let on_peers = self.share(self.peers_since);
         // A symptom that is new on a peer may be the first sign of a shared outage, so be stricter.
         let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
+        // The leader repeats this test about `JUDGEMENTS` times, and each try may be a false alarm.
+        // So divide the limit (Bonferroni). `count_tries` is 1 if every request was hit.
         let tries = if is_new_on_peers {
             JUDGEMENTS
         } else {
             self.count_tries()
         };
-        // Each time that a route is judged is another try for chance, so the limit is divided.
         find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
     }
 

@@ -21,7 +21,7 @@ use crate::ViewSources;
 /// The content of a warning: the nodes that share the gravest blind spot among those of a change.
 /// The warning leaves the other nodes to `kctl doctor`.
 #[derive(Default)]
-struct Blindness<'a> {
+struct Warning<'a> {
     /// All blind spots of the first of these nodes, with their causes.
     causes: BTreeMap<Unseen, &'a str>,
     nodes: Vec<&'a str>,
@@ -29,7 +29,7 @@ struct Blindness<'a> {
     affects_all_nodes: bool,
 }
 
-impl Blindness<'_> {
+impl Warning<'_> {
     fn describe(self) -> Option<String> {
         if self.causes.is_empty() {
             return None;
@@ -65,7 +65,7 @@ fn has_had_requests(report: &TrafficReport) -> bool {
 impl<'a> ViewSources<'a> {
     /// The warning for a change of the group's plugin configurations.
     pub fn warn_of_blind_group(&self, group: &GroupName) -> Option<String> {
-        self.find_blindness(self.list_serving_nodes(group))
+        self.draft_warning(self.list_serving_nodes(group))
             .describe()
     }
 
@@ -89,15 +89,15 @@ impl<'a> ViewSources<'a> {
             return self.warn_of_blind_group(&operation.group);
         }
 
-        let blindness = self.find_blindness(nodes);
+        let warning = self.draft_warning(nodes);
         // A probe is a test request. It shows a status where the agent sees none of real requests.
         let needs_probe =
-            blindness.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
-        let mut warning = blindness.describe()?;
+            warning.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
+        let mut text = warning.describe()?;
         if needs_probe {
-            warning += "; until then, check releases with --probe";
+            text += "; until then, check releases with --probe";
         }
-        Some(warning)
+        Some(text)
     }
 
     /// Whether the operation installs a plugin that no Kong has a configuration for. An undo, and
@@ -114,7 +114,8 @@ impl<'a> ViewSources<'a> {
                 .all(|status| !status.kong.in_use.contains(operation.plugin.as_str()))
     }
 
-    /// The group's own nodes, and its data planes in other groups that have measured traffic.
+    /// The nodes that use the group's configurations: its own, and in Kong's hybrid mode the data
+    /// planes in other groups, if they have measured traffic.
     fn list_serving_nodes(&self, group: &GroupName) -> BTreeSet<&'a NodeId> {
         let measuring = NodeTraffic::of_serving_nodes(self.state, self.fleet, group);
         let own = self
@@ -127,38 +128,39 @@ impl<'a> ViewSources<'a> {
             .collect()
     }
 
-    fn find_blindness(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Blindness<'a> {
+    fn draft_warning(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Warning<'a> {
         let reports: Vec<(&NodeId, &TrafficReport)> = nodes
             .into_iter()
             .filter_map(|node| Some((node, self.fleet.status(node)?.traffic.as_ref()?)))
             .collect();
 
-        let groups = group_by_gravest_spot(&reports);
-        let mut gravest = groups.into_values().next().unwrap_or_default();
+        let warnings = draft_warnings_by_spot(&reports);
+        let mut gravest = warnings.into_values().next().unwrap_or_default();
         gravest.affects_all_nodes = gravest.nodes.len() == reports.len();
         gravest
     }
 }
 
-/// Groups the nodes that deserve a warning by the gravest blind spot of each.
-fn group_by_gravest_spot<'a>(
+/// Drafts a warning for each blind spot that is the gravest one of some node.
+fn draft_warnings_by_spot<'a>(
     reports: &[(&'a NodeId, &'a TrafficReport)],
-) -> BTreeMap<Unseen, Blindness<'a>> {
+) -> BTreeMap<Unseen, Warning<'a>> {
     let has_traffic = reports.iter().any(|(_, report)| has_had_requests(report));
-    let mut groups = BTreeMap::new();
+    let mut warnings = BTreeMap::new();
     for &(node, report) in reports {
         let spots = blind_spots::list(&report.blind_spots);
         let Some(&(gravest, _)) = spots.first() else {
             continue;
         };
+        // If all nodes are idle, missing hosts or times are too minor for a warning.
         let matters_without_traffic = matches!(gravest, Unseen::Statuses | Unseen::Paths);
         if has_traffic || matters_without_traffic {
-            let group = groups.entry(gravest).or_insert_with(|| Blindness {
+            let warning = warnings.entry(gravest).or_insert_with(|| Warning {
                 causes: spots.into_iter().collect(),
-                ..Blindness::default()
+                ..Warning::default()
             });
-            group.nodes.push(node.as_str());
+            warning.nodes.push(node.as_str());
         }
     }
-    groups
+    warnings
 }

@@ -1,7 +1,8 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
 //! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. A *rock*
-//! is a LuaRocks package, and a *rockspec* is the file that describes one.
+//! is a LuaRocks package, and a *rockspec* is the file that describes one. Each argument of
+//! the command is a [`Reference`], and what it yields on disk is a [`Source`].
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
@@ -94,7 +95,7 @@ impl FetchedSources {
 
         let has_several_sources = references.len() > 1;
         for (reference, chosen_plugins) in references {
-            // A rock is no library if it is the only source, or if plugins are chosen from it.
+            // A rock must be a plugin if it is the only source, or if plugins are chosen from it.
             let role = if has_several_sources && chosen_plugins.is_empty() {
                 RockRole::PluginOrLibrary
             } else {
@@ -106,6 +107,7 @@ impl FetchedSources {
         }
 
         if has_several_sources {
+            // A Go plugin may come as one archive for each architecture. These become one source.
             fetched.join_go_builds();
             fetched.begin_with_plugin().await?;
         }
@@ -122,6 +124,7 @@ impl FetchedSources {
         // The target is the installed plugin that the command replaces. Its server is preferred.
         origins.set_target(&options.choice);
         let mut new_lock = Lock::default();
+        // `provided` names the rocks that the nodes have already.
         new_lock.provided.extend(options.provided.iter().cloned());
         Ok(Self {
             catalog,

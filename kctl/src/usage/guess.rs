@@ -6,7 +6,8 @@
 //!
 //! A command's *path* is its noun and verb, such as `plugin list`. A *candidate* is the line with a
 //! path in place of its leading words: `get plugins -o json` gives `plugin list -o json`. It is
-//! *fitting* if that command takes the line's arguments, perhaps after a [`repair`].
+//! *fitting* if that command takes the line's arguments, perhaps after a [`repair`]. [`Fit`] says
+//! how well, and sorts the best first. A [`Line`] has its leading `words`, and the `rest`.
 
 use clap::Command;
 use clap::error::ErrorKind;
@@ -30,6 +31,7 @@ pub enum Guess {
 pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> {
     let command_path = path_of(line.find_command(root));
     match error.kind() {
+        // The word after the valid part of the path is the unknown one.
         ErrorKind::InvalidSubcommand => guess_command(root, line, command_path.len() + 1),
         ErrorKind::UnknownArgument => {
             guess_arguments(root, line, &command_path, &find_rejected(error)?)
@@ -114,15 +116,10 @@ fn guess_arguments(
 /// The candidates for the longest run of leading words that matches any command. The run has at
 /// least `min_words` words.
 fn list_candidates(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
-    for count in (min_words.max(1)..=line.words.len().min(MAX_WORDS)).rev() {
-        let typed = &line.words[..count];
-        let paths = match PHRASES
-            .iter()
-            .find(|(phrase, _)| *phrase == typed.join(" "))
-        {
-            Some((_, meaning)) => vec![meaning.split(' ').collect()],
-            None => match_commands(root, typed),
-        };
+    let shortest = min_words.max(1);
+    let longest = line.words.len().min(MAX_WORDS);
+    for count in (shortest..=longest).rev() {
+        let paths = find_paths(root, &line.words[..count]);
         if !paths.is_empty() {
             return paths
                 .iter()
@@ -131,6 +128,15 @@ fn list_candidates(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
         }
     }
     Vec::new()
+}
+
+/// A known phrase, such as `search repo`, has one meaning. Other words are matched one by one.
+fn find_paths<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> {
+    let text = typed.join(" ");
+    match PHRASES.iter().find(|(phrase, _)| *phrase == text) {
+        Some((_, meaning)) => vec![meaning.split(' ').collect()],
+        None => match_commands(root, typed),
+    }
 }
 
 /// The paths of the commands that `typed` may name. Plugins come first, as in the help, and under
@@ -164,12 +170,13 @@ fn prefer_top_level_commands(mut paths: Vec<Vec<&str>>) -> Vec<Vec<&str>> {
 
 /// How far-fetched it is that `typed` means `path`; 0 for the same words.
 ///
-/// `None` unless each typed word means another word of `path`, and one of them its verb. A noun
+/// `None` unless each typed word matches its own word of `path`, and one of them the verb. A noun
 /// alone, as in `plugins`, means `list`.
 fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
     let mut unmatched_words = path.to_vec();
     let mut total = 0;
     for word in typed {
+        // Each typed word uses up the closest word of the path that is still free.
         let distances = unmatched_words.iter().enumerate();
         let (distance, at) = distances
             .filter_map(|(at, name)| Some((measure_distance(word, name)?, at)))
@@ -178,6 +185,7 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
         total += distance;
     }
     let verb = path.last();
+    // An unmatched verb would still be at the end of the list.
     let is_verb_typed = unmatched_words.last() != verb;
     if is_verb_typed {
         Some(total)
@@ -192,8 +200,8 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
 /// The candidates that take the line's arguments: the best of each noun.
 fn select_fitting(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
     let mut fitting = Vec::new();
-    for siblings in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {
-        let repaired = siblings
+    for same_noun in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {
+        let repaired = same_noun
             .iter()
             .filter_map(|line| repair(root, line.clone()));
         fitting.extend(repaired.min_by_key(|(fit, _)| *fit));

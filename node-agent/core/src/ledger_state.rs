@@ -50,7 +50,7 @@ pub struct LedgerState {
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
     /// Plugins that the agent leaves unchanged, because the cluster's specs may be out of date:
-    /// after a move to a restored cluster, or after [`Self::take_over`].
+    /// after a move to a restored cluster, or after this agent has replaced another one.
     ///
     /// The value is the release that the cluster had enabled at that time, if any. Once the cluster
     /// enables something else, that is a new decision, and the plugin is no longer held.
@@ -69,7 +69,8 @@ pub struct LedgerState {
     /// The plugins that the container took from its fallback directory, if it started that way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
-    /// Plugins that the user had listed before an operation made them kctl's.
+    /// Plugins that the user had listed before an operation made them kctl's. A rollback of that
+    /// operation gives them back. This is unrelated to `takes_over`.
     #[serde(default, skip_serializing_if = "Takeovers::is_empty")]
     pub takeovers: Takeovers,
 }
@@ -97,7 +98,7 @@ impl LedgerState {
         self.inherit(former);
     }
 
-    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory.
+    /// Replaces the `former` agent of the same Kong and Lua directory, and inherits its plugins.
     /// Plugins that the spec does not name yet go into `held`, so they stay loaded until the
     /// cluster has adopted or installed them.
     pub fn take_over(&mut self, former: Self) {
@@ -179,9 +180,8 @@ impl LedgerState {
         self.attempts
             .retain(|plugin| spec.plugins.contains_key(plugin));
 
-        // This is the first spec of a container that has started without one.
-        if self.takes_over {
-            self.takes_over = false;
+        let is_first_spec_of_container = std::mem::take(&mut self.takes_over);
+        if is_first_spec_of_container {
             self.manage_enabled_plugins(&spec);
         }
         self.spec = Some(spec);

@@ -2,7 +2,7 @@
 //!
 //! 1. Fetch missing or damaged files.
 //! 2. Run the preflight that the spec asks for.
-//! 3. If Kong is down, *arrange* the release: write it into kong.conf for Kong's next start.
+//! 3. If Kong is down, *arrange* the release: test it and put it into kong.conf for the next start.
 //! 4. If Kong runs, reload it, after a preflight of the new list.
 //! 5. Delete files that nothing needs any more.
 //!
@@ -138,7 +138,8 @@ impl PluginPlanner<'_> {
             // prepared it. Any other removal waits until a running Kong can confirm it.
             return is_arranged && !self.is_named_in(&observed.kong.prepared_plugins);
         }
-        if !self.is_enabled_release_proven() {
+        let is_new_release = !self.is_enabled_release_proven();
+        if is_new_release {
             return true;
         }
         let was_undone_by_others = is_arranged && self.is_dropped_from_conf();
@@ -162,10 +163,14 @@ impl PluginPlanner<'_> {
         Some(NextStep::Reload)
     }
 
-    /// Whether the plugin needs a repair, but the agent has stopped reloading Kong, because several
-    /// reloads have not helped. It may still restore kong.conf, because that needs no reload.
+    /// A *repair* brings a node that has drifted back to its proven list. After several reloads
+    /// that have not helped, the agent stops reloading Kong for repairs.
     fn is_repair_blocked(&self) -> bool {
-        self.observed.repairs_stopped.is_some() && self.needs_repair() && !self.only_conf_differs()
+        if self.observed.repairs_stopped.is_none() {
+            return false;
+        }
+        // Restoring only kong.conf needs no reload, so it is still allowed.
+        self.needs_repair() && !self.only_conf_differs()
     }
 
     /// Whether the change still has to be tested before the running Kong gets it.
@@ -187,11 +192,12 @@ impl PluginPlanner<'_> {
     /// Whether Kong still runs the right files, so that restoring kong.conf repairs the node.
     fn only_conf_differs(&self) -> bool {
         let observed = self.observed;
-        observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
+        let runs_proven_list = observed.proof_holds;
+        runs_proven_list && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 
-    /// Whether the plugin is in use and ready for its reload, but not listed in kong.conf. Kong
-    /// rejects every list without it.
+    /// Whether Kong has configurations of the plugin, and only a reload is missing to add it to
+    /// kong.conf. Kong rejects any `plugins` setting that lacks a configured plugin.
     pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
         let is_in_use = kong

@@ -111,22 +111,26 @@ impl Recorder {
         now: Timestamp,
     ) {
         let next_releases = digests(releases);
-        let due_watches = spec
-            .map(|spec| find_due_watches(spec, releases))
-            .unwrap_or_default();
-        for plugin in due_watches.into_keys() {
-            let release = next_releases.get(plugin.as_str());
-            if release != self.workers.current_releases.get(plugin.as_str()) {
-                // Forget the errors that an earlier attempt with this release may have left.
-                self.errors
-                    .retain(|error| error.release.as_ref() != release);
-                self.newly_loaded.insert(plugin.clone());
+        if let Some(spec) = spec {
+            // These plugins will be watched after the reload.
+            for plugin in find_due_watches(spec, releases).into_keys() {
+                self.prepare_watch(plugin, &next_releases);
             }
         }
 
         self.workers.next_releases = Some(next_releases);
         self.has_reloaded = true;
         self.was_busy_before_reload = self.activity.is_busy(now);
+    }
+
+    /// If the plugin gets another release, forgets the errors of earlier attempts with that one.
+    fn prepare_watch(&mut self, plugin: &PluginName, next_releases: &Releases) {
+        let release = next_releases.get(plugin.as_str());
+        if release != self.workers.current_releases.get(plugin.as_str()) {
+            self.errors
+                .retain(|error| error.release.as_ref() != release);
+            self.newly_loaded.insert(plugin.clone());
+        }
     }
 
     /// Takes what the agent has observed. Returns the watches that begin, with their probes.
@@ -190,8 +194,10 @@ impl Recorder {
 /// The releases that Kong's workers run; empty if that is unknown. The agent's last verified
 /// (*proven*) list counts if Kong still matches it, or if any reload would load that list again.
 fn find_running_releases(observed: &NodeObservation) -> Releases {
+    let runs_proven_list = observed.proof_holds;
+    // Each list has its own directory of links to its releases, so the directory identifies it.
     let is_proven_list_prepared = observed.kong.prepared_link_dir == observed.proven.link_dir;
-    if observed.proof_holds || is_proven_list_prepared {
+    if runs_proven_list || is_proven_list_prepared {
         digests(&observed.proven.listed)
     } else {
         Releases::default()

@@ -5,7 +5,8 @@
 //! own time (`sent_at`).
 //!
 //! For each change, the leader asks for a *watch*, under a key of its choice. The watch's
-//! *selector* says which routes the change affects, and the gateway looks these up in Kong.
+//! *selector* says which routes the change affects, and the *gateway*, the agent's driver for Kong,
+//! looks them up.
 //!
 //! Answers from a *gap* are left out: around a reload, either release may have given them, and
 //! during an outage of the database they say nothing about a release.
@@ -30,6 +31,8 @@ const MAX_GAPS: usize = 16;
 /// If not all routes fit into a report, they are ranked to choose some. That is slow for more
 /// routes than this.
 const MANY_ROUTES: usize = 1_000;
+/// A sample with more entries than this waits in the backlog.
+const LARGE_SAMPLE: usize = MANY_ROUTES;
 /// With many routes, this pause lets only every second report rank them.
 const MANY_ROUTES_PAUSE_MS: u64 = 900;
 
@@ -214,17 +217,23 @@ impl RouteRecorder {
     /// on either side of a reload.
     pub fn record(&mut self, answers: &[Answers], previous_sample_at: Timestamp) {
         for batch in answers {
-            let at = batch.sent_at.unwrap_or(self.now).min(self.now);
-            self.note_request(at);
-            // A delayed answer counts at its own time.
-            if let Some(sent_at) = batch.sent_at
-                && !self.overlaps_gap(sent_at, at)
-            {
-                self.ledger.record(batch.route, batch.counts, at);
+            match batch.sent_at {
+                Some(sent_at) => self.record_delayed(batch, sent_at),
+                None => self.note_request(self.now),
             }
         }
+        // Fresh answers may be from any moment since the previous sample.
         if !self.overlaps_gap(previous_sample_at, self.now) {
             self.record_fresh(answers);
+        }
+    }
+
+    /// Counts delayed answers at their own time, or now if that time is in the future.
+    fn record_delayed(&mut self, batch: &Answers, sent_at: Timestamp) {
+        let counted_at = sent_at.min(self.now);
+        self.note_request(counted_at);
+        if !self.overlaps_gap(sent_at, counted_at) {
+            self.ledger.record(batch.route, batch.counts, counted_at);
         }
     }
 
@@ -238,7 +247,7 @@ impl RouteRecorder {
             .iter()
             .filter(|batch| batch.sent_at.is_none())
             .map(|batch| (batch.route, batch.counts));
-        if answers.len() > MANY_ROUTES && self.backlog.is_empty() {
+        if answers.len() > LARGE_SAMPLE && self.backlog.is_empty() {
             self.backlog.hold(fresh, now);
         } else {
             self.backlog.record_with(fresh, now, &mut self.ledger);

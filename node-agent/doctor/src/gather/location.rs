@@ -126,6 +126,7 @@ impl KongLocation {
 
         // `is_new` marks the empty file that stands in for a missing one.
         let is_file_missing = file.is_new;
+        // The agent's copy is no file of the user's either.
         let (source, written) = if is_file_missing || is_supervised {
             (ConfSource::Environment, Vec::new())
         } else {
@@ -194,22 +195,23 @@ impl KongLocation {
                 continue;
             }
             let key = name.trim_start_matches("KONG_").to_lowercase();
-            // The agent edits two lists: `plugins` and `lua_package_path`.
-            let is_edited_by_agent = EDITED.contains(&key.as_str());
             if is_supervised && is_set_by_agent(&conf, &key) {
                 // The agent's copy has this value already, with kctl's additions.
                 continue;
             }
 
-            if is_edited_by_agent && settings.source == ConfSource::File {
+            // These are `plugins` and `lua_package_path`.
+            let is_plugin_setting = EDITED.contains(&key.as_str());
+            if is_plugin_setting && settings.source == ConfSource::File {
                 settings.source = ConfSource::Both;
             }
-            // Kong accepts a list over several lines in a variable.
-            let value: String = if is_edited_by_agent {
+            // Both are lists. A variable may spread them over several lines, which are joined here.
+            let value: String = if is_plugin_setting {
                 value.lines().map(str::trim).collect()
             } else {
                 value.clone()
             };
+            // Skip a value that no line of kong.conf can express.
             conf = conf.with_value(&key, &value).unwrap_or(conf);
         }
         settings.file.text = conf.text().to_vec();
@@ -279,7 +281,8 @@ impl KongLocation {
     }
 }
 
-/// Whether the agent writes this key in its copy of kong.conf.
+/// Whether the agent writes this key in its copy of kong.conf: the plugins, the Lua path, or an
+/// `nginx_*` setting that a plugin needs.
 fn is_set_by_agent(conf: &KongConf, key: &str) -> bool {
     EDITED.contains(&key) || conf.own_nginx_keys().contains(key)
 }

@@ -47,7 +47,7 @@ pub struct EnvironmentCache {
 struct InferredEnvironment {
     master: Option<ProcessId>,
     /// The settings that came from variables.
-    keys: BTreeSet<String>,
+    variable_keys: BTreeSet<String>,
     /// Fingerprint of the settings that were last compared and found equal.
     fingerprint: Option<u64>,
     /// Keys whose value in kong.conf is not the running one.
@@ -56,6 +56,18 @@ struct InferredEnvironment {
     hidden: bool,
     /// nginx's files for the settings of `fingerprint`.
     rendered: NginxFiles,
+}
+
+impl InferredEnvironment {
+    /// A new master may have been started with other variables.
+    fn reset_if_restarted(&mut self, master: Option<ProcessId>) {
+        if self.master != master {
+            *self = Self {
+                master,
+                ..Self::default()
+            };
+        }
+    }
 }
 
 impl EnvironmentCache {
@@ -69,12 +81,12 @@ impl EnvironmentCache {
     pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
-            .keys
+            .variable_keys
             .iter()
             .any(|key| start_variables.contains_key(&variable(key)));
         // A setting that `kong start` overwrites differs from kong.conf even without a variable.
         let needs_variables = inferred
-            .keys
+            .variable_keys
             .iter()
             .any(|key| !SET_BY_START.contains(&key.as_str()));
         inferred.hidden = needs_variables && !is_any_visible;
@@ -91,7 +103,7 @@ impl EnvironmentCache {
         self.inferred.lock().rendered.clone()
     }
 
-    /// The environment in which rendering `text` gives the settings that run now.
+    /// The environment in which the kong.conf `text` renders to the settings that run now.
     ///
     /// # Errors
     /// `EFFECTIVE_CONFIG_DIFFERS` with the names of the settings (values may be secrets);
@@ -108,31 +120,26 @@ impl EnvironmentCache {
 
         check_secrets_survive_reload(prepared)?;
 
-        // Reuse the last result if nothing has changed. Otherwise, guess that the same settings
-        // come from variables as last time, apart from those that kctl now writes itself.
         let _inference_guard = self.inference_lock.lock().await;
-        let previous_keys = {
+        let guessed_keys = {
             let mut inferred = self.inferred.lock();
-            if inferred.master != master {
-                *inferred = InferredEnvironment {
-                    master,
-                    ..InferredEnvironment::default()
-                };
-            }
+            inferred.reset_if_restarted(master);
             if inferred.fingerprint == Some(fingerprint) {
-                return Ok(prepared.as_environment(&inferred.keys));
+                // No setting has changed since the last inference.
+                return Ok(prepared.as_environment(&inferred.variable_keys));
             }
-            &inferred.keys - renderer.managed_keys
+            // Guess the same keys as last time, apart from those that kctl now writes itself.
+            &inferred.variable_keys - renderer.managed_keys
         };
 
         let (keys, rendered) = renderer
-            .find_variable_keys(text, prepared, previous_keys)
+            .find_variable_keys(text, prepared, guessed_keys)
             .await?;
         let environment = prepared.as_environment(&keys);
 
         let mut inferred = self.inferred.lock();
         inferred.overridden = find_overridden_keys(&keys, &conf, prepared);
-        inferred.keys = keys;
+        inferred.variable_keys = keys;
         inferred.rendered = rendered;
         inferred.fingerprint = Some(fingerprint);
         Ok(environment)
@@ -195,7 +202,7 @@ mod tests {
     fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
         let cache = EnvironmentCache::default();
         for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
-            cache.inferred.lock().keys.insert(key.into());
+            cache.inferred.lock().variable_keys.insert(key.into());
             cache.record_visibility(&Variables::default());
             assert_eq!(cache.is_hidden(), is_hidden, "{key}");
         }

@@ -1,5 +1,8 @@
-//! Ranks the *places* in which to look for a route that uses a plugin configuration. The catalog of
-//! all configurations is enough for that, so it costs no request to Kong.
+//! Chooses where to look for routes on which a new release of a plugin can be tested.
+//!
+//! A *place* is a configuration of the plugin, with a part of the gateway in which it applies. The
+//! test should meet many different sets of other plugins. The [`Catalog`] of all configurations is
+//! enough to rank the places, so that costs no request to Kong.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +11,8 @@ use kctl_kong_config::Scope;
 use super::catalog::{Catalog, Config};
 use super::{MAX_SAMPLES, bundled};
 
-/// The most places that repeat the plugins of an earlier one. They are spares: the earlier place
-/// may turn out to have a disabled service, or a service with further plugins.
+/// A *spare* is a place with the same set of plugins as an earlier one. It is useful if the earlier
+/// place turns out to have a disabled service, or a service with further plugins.
 const MAX_SPARES: usize = 8;
 
 #[derive(Clone, Copy)]
@@ -39,8 +42,8 @@ impl Access {
     }
 }
 
-/// Lists the places for some equal configurations: one for each set of plugins that run together,
-/// and then a few spares.
+/// Lists one place for each set of plugins that run together, and then a few spares.
+/// `equal_configs` configure one plugin with the same values, so any of them will do for a test.
 pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
     let mut plugin_sets = BTreeSet::new();
     let mut places = Vec::new();
@@ -53,7 +56,7 @@ pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place
             spares.push(place);
         }
     }
-    // Keep the places first where no other plugin rejects a request without credentials.
+    // Test requests have no credentials, so open places go first.
     places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.area));
     places.truncate(MAX_SAMPLES);
     places.extend(spares);

@@ -124,7 +124,8 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
     Some(wait_for(node, entry, message))
 }
 
-/// Chooses a brief watch if harm is only reported, or if an earlier wave may have had requests.
+/// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
+/// The watch is also brief if the policy only reports harm.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     let mut earlier_watches = passed_waves(round.operation)
         .flat_map(Step::verified_nodes)
@@ -172,9 +173,11 @@ impl WaveWatch<'_> {
             watched_ms,
             requests: watch.requests,
             is_plugin_in_use: self.is_plugin_in_use,
+            // Peers are the nodes that this one is compared with. Their reports may be late.
             has_lagging_peer: self.traffic.has_lagging_peer(node),
         };
-        progress.is_open(|| is_enforced(round) && self.traffic.is_harm_suspected(node))
+        let needs_more_evidence = || is_enforced(round) && self.traffic.is_harm_suspected(node);
+        progress.is_open(needs_more_evidence)
     }
 
     /// Finds a node on which the wave still waits for requests on the plugin's routes.
@@ -192,13 +195,14 @@ impl WaveWatch<'_> {
         if round.fleet.liveness(node, round.now) == Liveness::Lost {
             return false;
         }
-        let Some(judged) = self.traffic.judge(node) else {
+        let Some(assessment) = self.traffic.judge(node) else {
             return false;
         };
-        let length = self.traffic.choose_route_watch(&judged);
+        let length = self.traffic.choose_route_watch(&assessment);
         let watched_ms = self.measure_watched_ms(node, entry);
+        // The user may have allowed some kinds of harm with `--accept`.
         let could_fail_node = |harm: Harm| !self.traffic.is_accepted(harm);
-        judged.awaits_routes(length, watched_ms, round.now, could_fail_node)
+        assessment.awaits_routes(length, watched_ms, round.now, could_fail_node)
     }
 
     /// Whether the watch should have ended a whole node deadline ago, so that waiting is futile.
@@ -207,7 +211,7 @@ impl WaveWatch<'_> {
             > self.round.operation.policy.node_deadline_ms + self.length.limit_ms()
     }
 
-    /// The time since the node was verified. A watch starts over when the database is back.
+    /// The time since the node was verified. It starts over after an outage of Kong's database.
     fn measure_watched_ms(&self, node: &NodeId, entry: &NodeStep) -> u64 {
         let round = self.round;
         let verified_at = entry.finished_at.unwrap_or(round.now);

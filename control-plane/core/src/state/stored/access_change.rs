@@ -43,8 +43,8 @@ pub enum AccessChange {
         /// Hash of the request for the certificate, so that a retry counts as no further use.
         key: Digest,
     },
-    /// Like [`Self::Redeem`], for an ephemeral node, such as a container. The cluster need not
-    /// record that it admitted the node to `group`, because the node's own nonce names the group.
+    /// Like [`Self::Redeem`], for an ephemeral node, such as a container. The id of its
+    /// installation contains `group`, so the cluster need not record which group it may join.
     RedeemEphemeral {
         id: String,
         hash: Digest,
@@ -83,21 +83,14 @@ impl AccessChange {
         }
     }
 
-    /// The detail of the audit record, as all members of feature level `level` word it.
+    /// The detail of the audit record. The audit log hashes it, so all members must use the same
+    /// words: those of `level`, the feature level that the whole cluster supports.
     pub(in crate::state) fn detail(&self, level: Level) -> String {
         match self {
             Self::Secure { id, token, .. }
             | Self::CreateToken { id, token }
             | Self::ExchangeToken { id, token, .. } => {
-                let mut purpose = token.purpose.to_string();
-                // Members of earlier levels write "1 times", and the audit log hashes this text.
-                let is_single_use = matches!(
-                    token.purpose,
-                    TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
-                );
-                if level < Level::FOUR && is_single_use {
-                    purpose.push('s');
-                }
+                let purpose = describe_purpose(&token.purpose, level);
                 format!("{id}: {purpose}, until {}", token.expires_at)
             }
             Self::RevokeToken { id } => id.clone(),
@@ -106,4 +99,16 @@ impl AccessChange {
             Self::Require | Self::AddAuthority { .. } | Self::RetireAuthorities => String::new(),
         }
     }
+}
+
+fn describe_purpose(purpose: &TokenPurpose, level: Level) -> String {
+    let is_single_use = matches!(
+        purpose,
+        TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
+    );
+    if level < Level::FOUR && is_single_use {
+        // The text ends in "1 time", where older members write "1 times".
+        return format!("{purpose}s");
+    }
+    purpose.to_string()
 }

@@ -2,7 +2,7 @@
 //!
 //! A node is *dispatched* in a step once it has a *grant*, the log position that allows it to act.
 //! It is *excused* if the operation goes on without it. An *entity* is one of the plugin's
-//! configurations in Kong.
+//! configurations in Kong. One node, the *applier*, deletes or re-creates the entities.
 //!
 //! | Operation | Steps | Undone by |
 //! |---|---|---|
@@ -50,8 +50,7 @@ pub struct Operation {
     pub target: Target,
     /// The release that is being installed or removed.
     pub release: Digest,
-    /// Version of `release`; the next field is that of `previous`. Kept here for people, because
-    /// the catalogue may forget a release that never worked.
+    /// The version of `release`, for display. The cluster may forget a release that never worked.
     pub version: String,
     pub previous_version: String,
     /// The release that the nodes had before, if any.
@@ -73,7 +72,7 @@ pub struct Operation {
     /// Plugin entities that may be deleted: an applier found them and the log recorded them. Maps
     /// each id to the text "SCOPE TARGET", which says what the entity is attached to.
     pub entities: BTreeMap<String, String>,
-    /// How often entities had to be recorded after the first time.
+    /// How often the applier has found further entities after the first ones were recorded.
     pub rerecorded: u32,
     /// How `release` gets onto the nodes, or got there when it is being removed.
     #[serde(default)]
@@ -83,12 +82,12 @@ pub struct Operation {
     /// kctl takes over a plugin of this name that nodes already have listed.
     #[serde(default)]
     pub adopt: bool,
-    /// Agents set the nginx directives that `release` needs; the next field says the same of
-    /// `previous`.
+    /// Agents set the nginx directives that `release` needs.
     #[serde(default)]
     pub set_nginx: bool,
     #[serde(default)]
     pub previous_set_nginx: bool,
+    /// Pauses, excuses, an abort and the like.
     #[serde(default)]
     pub interventions: Interventions,
     /// Artifacts with complete, encrypted copies of `entities`, from which they can be re-created.
@@ -100,7 +99,7 @@ pub struct Operation {
     /// For an undo: the revision of the plugin's history that it brings back.
     #[serde(default)]
     pub undo_to: Option<u32>,
-    /// Operations with the same batch id began together, by the request of that id.
+    /// The id of the request, if it has started several operations together.
     #[serde(default)]
     pub batch: Option<String>,
     /// The user allows a lower version than the installed one.
@@ -112,7 +111,8 @@ pub struct Operation {
     /// Which ephemeral nodes have gone during the operation. `None` if it has met no such node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
-    /// `None` if the operation needs no rehearsal. From feature level 5.
+    /// The comparison of both releases on test requests in temporary Kongs, if one is needed.
+    /// Clusters below feature level 5 never set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<Rehearsal>,
 }

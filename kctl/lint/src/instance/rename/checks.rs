@@ -4,7 +4,8 @@
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
 //! computed piece. The leading literals are its *known prefix*. A `file` is an index into the
-//! package's files.
+//! package's files. For each file, `chunks` has its parsed source, and `names` its expressions that
+//! name a module or a shared dictionary.
 
 use std::collections::BTreeSet;
 
@@ -56,37 +57,41 @@ impl Renamer<'_> {
     /// Rejects a plugin whose name also decides a shared dictionary, or is in a file that kctl
     /// cannot edit.
     pub(super) fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
+        // The plugin's own files come before the libraries.
         for (file, chunk) in self.chunks.iter().enumerate().take(self.plugin_file_count) {
-            let error_at = |node, why: &str, hint| {
-                unsupported(
-                    format!("{} {why}", self.describe_position(file, node)),
-                    hint,
-                )
-            };
-            if let Some(dict) = self.names[file]
-                .dicts
-                .iter()
-                .find(|d| d.value.contains(&Piece::FromModuleName))
-            {
-                let why = "derives the name of a shared dictionary from the plugin's name";
-                return Err(error_at(
-                    Some(dict.node),
-                    why,
-                    "write the dictionary's name as a string",
+            self.ensure_dict_names_are_fixed(file)?;
+            if self.has_uneditable_module_name(chunk) {
+                let position = self.describe_position(file, None);
+                return Err(unsupported(
+                    format!("{position} has a module name that kctl cannot change"),
+                    "copy the plugin and change it by hand",
                 ));
-            }
-
-            // A C module has its name compiled into its entry point.
-            let is_native = chunk.path.ends_with(".so")
-                && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
-            let declares_module = chunk.path.ends_with(DECLARATION_FILE)
-                && self.find_mentions(chunk.source).next().is_some();
-            if is_native || declares_module {
-                let why = "has a module name that kctl cannot change";
-                return Err(error_at(None, why, "copy the plugin and change it by hand"));
             }
         }
         Ok(())
+    }
+
+    fn ensure_dict_names_are_fixed(&self, file: usize) -> Result<(), Fault> {
+        for dict in &self.names[file].dicts {
+            if dict.value.contains(&Piece::FromModuleName) {
+                let position = self.describe_position(file, Some(dict.node));
+                let why = "derives the name of a shared dictionary from the plugin's name";
+                return Err(unsupported(
+                    format!("{position} {why}"),
+                    "write the dictionary's name as a string",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_uneditable_module_name(&self, chunk: &Chunk<'_>) -> bool {
+        if chunk.path.ends_with(".so") {
+            // A C module has its name compiled into its entry point, `luaopen_NAME`.
+            return chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
+        }
+        // kctl does not edit a `kong.plugins.OLD` in the plugin's kctl.toml.
+        chunk.path.ends_with(DECLARATION_FILE) && self.find_mentions(chunk.source).next().is_some()
     }
 
     /// Reads the edited files again: each `require` must name the expected module, and each
@@ -98,17 +103,22 @@ impl Renamer<'_> {
             .iter()
             .flat_map(|names| &names.modules)
             .map(|module| split_known_prefix(&module.value).0);
+        // The edits add and remove no `require`, so old and new ones pair up in order.
         for (file, module) in self.required_modules() {
             if new_names.next() != Some(self.expected_name(module, moved)) {
                 return Err(self.cannot_follow_error(file, module));
             }
         }
+        self.ensure_dicts_are_unchanged(&chunks)
+    }
 
+    /// An edited constant may name a shared dictionary as well as modules.
+    fn ensure_dicts_are_unchanged(&self, edited_chunks: &[Chunk<'_>]) -> Result<(), Fault> {
         let dicts = |chunk: &Chunk<'_>| Scan::of(chunk.source).dicts;
         let file_with_other_dicts = self
             .chunks
             .iter()
-            .zip(&chunks)
+            .zip(edited_chunks)
             .position(|(old, new)| old.source != new.source && dicts(old) != dicts(new));
         match file_with_other_dicts {
             None => Ok(()),
@@ -150,8 +160,8 @@ impl Renamer<'_> {
         let path = self
             .origins
             .iter()
-            .find(|(to, _)| to == chunk.path)
-            .map_or(chunk.path, |(_, from)| from);
+            .find(|(package_path, _)| package_path == chunk.path)
+            .map_or(chunk.path, |(_, users_path)| users_path);
         node.map_or(path.to_owned(), |node| {
             format!("{path}:{}", chunk.first_line(node))
         })

@@ -39,7 +39,8 @@ pub(super) fn create_host(
     let host = lua.create_table()?;
     describe_job(lua, &host, job)?;
     add_file_access(lua, &host, job, files)?;
-    add_reporting(lua, &host, sink, budget)?;
+    add_reporting(lua, &host, sink)?;
+    add_guards(lua, &host, budget)?;
     // `host.always_requires(file, module)` tells whether running the file always loads the module.
     let unconditional = sources.unconditional_requires();
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
@@ -67,15 +68,15 @@ fn describe_job(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     host.set("files", lua_files.collect::<Vec<_>>())?;
 
     // `host.provides(module)` and `host.bundled(plugin)` tell what comes with this Kong.
-    let known = job.known.clone();
+    let kong_contents = job.known.clone();
     host.set(
         "provides",
-        lua.create_function(move |_, name: String| Ok(known.has_module(&name)))?,
+        lua.create_function(move |_, name: String| Ok(kong_contents.has_module(&name)))?,
     )?;
-    let known = job.known.clone();
+    let kong_contents = job.known.clone();
     host.set(
         "bundled",
-        lua.create_function(move |_, name: String| Ok(known.bundles(&name)))?,
+        lua.create_function(move |_, name: String| Ok(kong_contents.bundles(&name)))?,
     )?;
     host.set(
         "json_decode",
@@ -119,7 +120,7 @@ fn add_file_access(
         lua.create_function(|lua, name: String| load_builtin(lua, &name))?,
     )?;
 
-    // Lua gets an error as nil and the message.
+    // `host.compile(text, name)` returns a function, or nil and the error's message.
     let compile = |lua: &Lua, (text, name): (mlua::LuaString, String)| {
         Ok(vm::compile(lua, &text.as_bytes(), &name))
     };
@@ -134,6 +135,7 @@ fn name_for_lua_messages(header: &FileHeader) -> String {
     } else {
         header.key.rsplit('/').next().unwrap_or("")
     };
+    // A leading `@` tells Lua that this is the name of a file.
     format!("@{short}")
 }
 
@@ -152,29 +154,21 @@ pub(super) fn load_builtin(lua: &Lua, name: &str) -> mlua::Result<Function> {
 }
 
 /// Gives Lua the functions with which it sends its results.
-fn add_reporting(
-    lua: &Lua,
-    host: &Table,
-    sink: &LineSink,
-    budget: &Rc<Budget>,
-) -> mlua::Result<()> {
+fn add_reporting(lua: &Lua, host: &Table, sink: &LineSink) -> mlua::Result<()> {
+    // `host.found(rule, file, line, message)` reports a violation of a lint rule.
     let finding = |(rule, file, line, message): (String, String, u32, mlua::LuaString)| {
         finding_message(Code::parse(&rule), &file, line, message.to_string_lossy())
     };
     host.set("found", create_sender(lua, sink, finding)?)?;
 
+    // `host.handler(priority, version)` reports the fields of the plugin's handler.lua.
     let handler =
         |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
     host.set("handler", create_sender(lua, sink, handler)?)?;
 
+    // `host.inspected(json)` sends the result of a job that describes a plugin or validates values.
     let inspected = |json: mlua::LuaString| ChildMessage::Inspected(json.to_string_lossy());
     host.set("inspected", create_sender(lua, sink, inspected)?)?;
-
-    let shared_budget = Rc::clone(budget);
-    host.set(
-        "exhausted",
-        lua.create_function(move |_, ()| Ok(shared_budget.is_spent()))?,
-    )?;
 
     // Lua calls `host.foreign` for a module that neither the plugin nor Kong has.
     let needs_sink = Rc::clone(sink);
@@ -186,6 +180,15 @@ fn add_reporting(
             }
             Ok(())
         })?,
+    )
+}
+
+/// Lets the linter's scripts notice when the plugin's code runs for too long or throws.
+fn add_guards(lua: &Lua, host: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
+    let shared_budget = Rc::clone(budget);
+    host.set(
+        "exhausted",
+        lua.create_function(move |_, ()| Ok(shared_budget.is_spent()))?,
     )?;
 
     // `host.guarded` is the original `pcall`, taken before boot.lua replaces it.

@@ -20,7 +20,7 @@ pub struct InstallOptions {
     pub set_nginx: BTreeMap<String, bool>,
     /// The plugins that may replace modules of Kong without `--allow-shadow`.
     pub allow_shadow: BTreeSet<String>,
-    /// The plugins whose releases may drop any value that they have no field for.
+    /// The plugins whose configured values may be lost if the new schema has no field for them.
     pub drop_values: BTreeSet<String>,
     pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
@@ -93,7 +93,9 @@ impl InstallOptions {
 
 /// Fails if an option changes the plugin's files, although the nodes use their own copies.
 fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallMethod>) -> Outcome {
-    if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
+    // Unlike `method`, this leaves out the case that `--path` implies the method.
+    let is_path_method_explicit = args.method.method == Some(InstallMethod::Path);
+    if is_path_method_explicit && !args.source.nginx.is_empty() {
         return Err(CliError::usage(
             Code::METHOD_INVALID,
             "--nginx adds a file to the release, \
@@ -102,9 +104,8 @@ fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallM
              see kctl explain DECLARATION_INVALID",
         ));
     }
-    if method == Some(InstallMethod::Path)
-        && (args.source.instance.is_some() || args.source.priority.is_some())
-    {
+    let edits_files = args.source.instance.is_some() || args.source.priority.is_some();
+    if method == Some(InstallMethod::Path) && edits_files {
         return Err(CliError::usage(
             Code::METHOD_INVALID,
             "--as and --priority change the plugin's files, \

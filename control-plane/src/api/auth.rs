@@ -4,7 +4,8 @@
 //! members, rotates the certificate authority, and turns on encryption in a running cluster.
 //!
 //! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
-//! are *join tokens*, which a new machine *redeems* for its first certificate.
+//! are *join tokens*, which a new machine *redeems* for its first certificate. An agent's
+//! certificate is bound to its node and to its *nonce*, which identifies its installation.
 
 mod encryption;
 mod tokens;
@@ -55,8 +56,7 @@ impl Api {
         let members = match purpose {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
-                // A join token is useless in a cluster that issues no certificates.
-                self.authority()?;
+                self.ensure_cluster_issues_certificates()?;
                 self.member_urls_leader_first()
             }
         };
@@ -111,15 +111,19 @@ impl Api {
         })
     }
 
+    fn ensure_cluster_issues_certificates(&self) -> Result<(), Fault> {
+        self.authority().map(drop)
+    }
+
     fn issue_certificate(
         &self,
         holder: &Holder,
-        request: &[u8],
+        signing_request: &[u8],
         hosts: &[String],
     ) -> Result<v1::Certificate, Fault> {
         let chain = self
             .authority()?
-            .issue(holder, request, hosts, CERTIFICATE_LIFETIME)?;
+            .issue(holder, signing_request, hosts, CERTIFICATE_LIFETIME)?;
         let trusted = self.trusted_authorities();
         Ok(v1::Certificate { chain, trusted })
     }
@@ -130,7 +134,7 @@ impl AuthService for Api {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.confirm_leadership().await?;
-        let Privilege::Person { token: (id, _), .. } = caller()?.privilege else {
+        let Privilege::Person { token: (id, _hash), .. } = caller()?.privilege else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
@@ -166,7 +170,7 @@ impl AuthService for Api {
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
         self.confirm_leadership().await?;
-        if let Privilege::Person { token: (id, _), .. } = caller()?.privilege {
+        if let Privilege::Person { token: (id, _hash), .. } = caller()?.privilege {
             self.change_access(AccessChange::RevokeToken { id }, NO_REASON)
                 .await?;
         }
@@ -192,7 +196,7 @@ impl AuthService for Api {
             Privilege::Person {
                 role,
                 group,
-                token: (id, _),
+                token: (id, _hash),
             } => v1::CallerView {
                 name,
                 role: role.into(),
@@ -294,7 +298,8 @@ impl AuthService for Api {
         };
 
         // Issue the certificate first, so that an invalid request does not use up the token.
-        let certificate = self.issue_certificate(&holder, &request.request, &request.hosts)?;
+        let signing_request = &request.request;
+        let certificate = self.issue_certificate(&holder, signing_request, &request.hosts)?;
         let change = build_redemption(&token, holder, request)?;
         self.change_access(change, NO_REASON).await?;
         Ok(Response::new(certificate))
@@ -328,12 +333,10 @@ impl AuthService for Api {
             )
             .hint("kctl node list")
         })?;
+        let signing_request = &request.request;
         let no_hosts: &[String] = &[];
-        Ok(Response::new(self.issue_certificate(
-            &holder,
-            &request.request,
-            no_hosts,
-        )?))
+        let certificate = self.issue_certificate(&holder, signing_request, no_hosts)?;
+        Ok(Response::new(certificate))
     }
 
     /// Takes one of a rotation's two steps: adds a new authority, or retires the former ones.
@@ -344,11 +347,13 @@ impl AuthService for Api {
         let request = self.accept_as_leader(request).await?;
         let current = self.authority()?;
         if request.retire {
+            // Machines that still have a certificate of a former authority would be locked out.
             self.wait_for_renewals(request.force).await?;
             self.change_access(AccessChange::RetireAuthorities, &request.reason)
                 .await?;
         } else {
             let new = self.next_authority(&current, &request).await?;
+            // Sealing encrypts the private key before it goes into the Raft log.
             let authority = self.identity.seal(new).await?;
             self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
                 .await?;

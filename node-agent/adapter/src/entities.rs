@@ -4,6 +4,9 @@
 //! file, or only in memory after `POST /config`. In a hybrid cluster, Kong pushes entities to its
 //! *data planes*. Before a write, the agent records what each data plane runs (its *baseline*), to
 //! tell afterwards which ones are *late*: they have not received the write.
+//!
+//! `prepared` has the settings that `kong prepare` wrote. Reading them, also to find the Admin API,
+//! depends on Kong's version. So `detect_version` is called first, to refresh the cached version.
 
 mod data_planes;
 mod declare;
@@ -41,10 +44,10 @@ impl Entities for Kong {
 
     /// Names the place of a node's configuration, for messages; `None` if it uses a database.
     fn declarative_source(&self) -> Option<String> {
-        let prepared = self
-            .read_prepared()
-            .ok()
-            .filter(|prepared| prepared.home() != ConfigHome::Database)?;
+        let prepared = self.read_prepared().ok()?;
+        if prepared.home() == ConfigHome::Database {
+            return None;
+        }
         let declared = self.read_declared_plugins(&prepared).ok().flatten();
         // Without a readable declarative file, the configuration counts as sent by `POST /config`.
         Some(declared.map_or_else(|| POSTED_CONFIG_NAME.to_owned(), |declared| declared.place))
@@ -93,7 +96,7 @@ impl Entities for Kong {
             // The entity may have been saved under another release, whose schema had more fields.
             // Retry without those fields.
             Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
-                let fitted = fit_to_loaded(&api, entity).await.ok_or(refusal)?;
+                let fitted = drop_unknown_fields(&api, entity).await.ok_or(refusal)?;
                 api.put(&fitted).await
             }
             outcome => outcome,
@@ -109,8 +112,9 @@ impl Entities for Kong {
             return Ok(());
         }
 
-        let new_baselines =
-            baselines.before_write(&planes, self.entities_api()?.exported_digest().await?);
+        // The digest covers the plugin entities that Kong exports to its data planes.
+        let entities_digest = self.entities_api()?.exported_digest().await?;
+        let new_baselines = baselines.before_write(&planes, entities_digest);
         let path = self.plane_baselines_path();
         let bytes = serde_json::to_vec(&new_baselines).unwrap_or_default();
         durable::replace("data-planes", &path, &bytes).map_err(|error| {
@@ -132,9 +136,9 @@ impl Entities for Kong {
     }
 }
 
-/// The entity without the values whose fields the loaded release lacks; `None` if it has no such
-/// value.
-async fn fit_to_loaded(api: &AdminApi, entity: &Entity) -> Option<Entity> {
+/// Returns the entity without the fields that the loaded plugin's schema lacks. Returns `None` if
+/// there are no such fields, or if the schema cannot be read.
+async fn drop_unknown_fields(api: &AdminApi, entity: &Entity) -> Option<Entity> {
     let mut body: Value = serde_json::from_str(&entity.body).ok()?;
     let default_workspace = "";
     let Ok(Some(schema)) = api.schema(default_workspace, body["name"].as_str()?).await else {

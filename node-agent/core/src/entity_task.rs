@@ -5,6 +5,9 @@
 //!
 //! Before the node deletes an entity, it saves a copy, and the leader records the id in the Raft
 //! log. `task.delete` has the recorded ids.
+//!
+//! The node works in *rounds*: it scans, then writes, then reports the scan. So a write shows only
+//! in the report of the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,45 +44,45 @@ pub fn missing_ids(task: &EntityTask, scanned_entities: &[Entity]) -> BTreeSet<S
         .collect()
 }
 
-/// Adds a complete scan to the report. Entities that the same round has deleted still count as
-/// found. `saved` is the digest of the copies that the round has saved, if it saved any.
+/// Adds a scan to the report. `saved` is the digest of the copies that this round has saved, if it
+/// saved any.
 pub fn record_scan(
     report: &mut EntityReport,
     scanned_entities: Vec<Entity>,
     saved: Option<Digest>,
 ) {
     report.scans += 1;
-    report.empty_in_a_row = if scanned_entities.is_empty() {
-        report.empty_in_a_row + 1
-    } else {
-        0
-    };
+    report.empty_in_a_row = extend_or_reset(report.empty_in_a_row, scanned_entities.is_empty());
     report.saved = saved;
-    report.entities = scanned_entities
-        .into_iter()
-        .map(|entity| Entity {
-            body: String::new(),
-            ..entity
-        })
-        .collect();
+    report.entities = scanned_entities.into_iter().map(strip_body).collect();
 }
 
-/// Counts a complete scan. Entities re-created after it still count as missing: only the next scan
-/// can show them.
+/// Adds the scan of a task that re-creates entities. `refused` has the ids that Kong would not
+/// accept again, with its errors. The task does not wait for those.
 pub fn record_attach_scan(
     report: &mut EntityReport,
     task: &EntityTask,
     scanned_entities: Vec<Entity>,
     refused: BTreeMap<String, Failure>,
 ) {
-    let is_complete = missing_ids(task, &scanned_entities)
+    let is_attach_finished = missing_ids(task, &scanned_entities)
         .iter()
         .all(|id| refused.contains_key(id));
-    record_scan(report, scanned_entities, None);
-    report.attached_in_a_row = if is_complete {
-        report.attached_in_a_row + 1
-    } else {
-        0
-    };
+    let nothing_saved = None;
+    record_scan(report, scanned_entities, nothing_saved);
+    report.attached_in_a_row = extend_or_reset(report.attached_in_a_row, is_attach_finished);
     report.refused = refused;
+}
+
+/// Updates a count of consecutive scans that met a condition.
+fn extend_or_reset(streak: u64, is_met: bool) -> u64 {
+    if is_met { streak + 1 } else { 0 }
+}
+
+/// A report names the entities, but does not carry their content.
+fn strip_body(entity: Entity) -> Entity {
+    Entity {
+        body: String::new(),
+        ..entity
+    }
 }

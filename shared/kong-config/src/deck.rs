@@ -67,11 +67,12 @@ pub struct DeckContents {
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
     pub other_entity_counts: BTreeMap<String, usize>,
-    /// The plugins that the entries need, from kctl's extension `_kctl`.
+    /// The plugins to install, as opposed to their configurations in `entries`. They come
+    /// from kctl's extension `_kctl`.
     pub plugins: Vec<PluginRequirement>,
     /// Whether a file has `_kctl.plugins`, even if that is empty.
     pub lists_plugins: bool,
-    /// The entities of the files that plugins can be limited to.
+    /// The entities that a configuration can be attached to, such as routes and services.
     pub objects: Vec<DeclaredObject>,
 }
 
@@ -136,8 +137,8 @@ pub fn read(
     let mut budget = Budget::new();
     let roots: Vec<Node> = (0..)
         .zip(files)
-        .filter_map(|(file, source)| {
-            parse_file(file, source.bytes, env, &mut budget, &mut problems)
+        .filter_map(|(file_index, source)| {
+            parse_file(file_index, source.bytes, env, &mut budget, &mut problems)
         })
         .collect();
 
@@ -168,10 +169,13 @@ pub fn read(
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }
+
+    // A conflict is an error only in a prune. `problems` just supplies the names of the files.
+    let prune_conflict = header.selection.find_prune_conflict(&problems);
     Ok(DeckContents {
         entries,
         select_tags: header.selection.all_tags(),
-        prune_conflict: header.selection.find_prune_conflict(&problems),
+        prune_conflict,
         workspace: header.workspace.map(|(name, _)| name),
         other_entity_counts: entities.others,
         plugins: header.plugins,
@@ -222,7 +226,7 @@ fn inherited_bytes(plugin: &PluginNode, header: &Header) -> usize {
     tag_bytes + plugin.parent.map_or(0, |parent| parent.reference().len())
 }
 
-/// Parses one file, which must be a map.
+/// Parses one file, which must be a map. `file` is its index among the sources.
 fn parse_file(
     file: u32,
     bytes: &[u8],

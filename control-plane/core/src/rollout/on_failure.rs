@@ -1,5 +1,6 @@
 //! Decides when failures stop an operation, and whether it then pauses or rolls back
-//! (`--on-failure`).
+//! (`--on-failure`). A *verdict* is a node's result in a step. A *batch* is a set of operations
+//! (*siblings*) that succeed or roll back together.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -20,6 +21,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
     if operation.phase != Phase::Progressing {
         return None;
     }
+    // There is a reaction only if the step has failures that the operation does not tolerate.
     if let Some(reaction) = operation.reaction_to_failures(step) {
         let (node, failure) = choose_failure_to_report(step)?;
         return Some(pause_or_roll_back(
@@ -31,6 +33,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
     }
 
     let reaction = operation.policy.on_failure;
+    // Ephemeral nodes come and go by themselves. If many vanish, the release may be killing them.
     if let Some(failure) = ephemeral::find_failure(round) {
         return Some(pause_or_roll_back(round, reaction, failure, None));
     }
@@ -67,8 +70,8 @@ pub(super) fn pause_or_roll_back(
     failed_node: Option<&NodeId>,
 ) -> Command {
     if let Some(node) = failed_node {
-        // Below feature level 5, a pause does not store its node. `older_releases::is_pause_for`
-        // then reads it from this prefix.
+        // Keep this format: older clusters (below feature level 5) store the failed node nowhere
+        // else, so `older_releases::is_pause_for` reads it from the message.
         failure.message = format!("{node}: {}", failure.message);
     }
 

@@ -42,7 +42,7 @@ pub(super) fn can_leave_files_behind(
     if answer.is_some_and(|answer| answer.old_workers > 0) && waited_ms > OLD_WORKERS_DEADLINE_MS {
         return true;
     }
-    // Ephemeral nodes have their own rules for silence.
+    // Ephemeral nodes come and go by themselves. The module `ephemeral` handles silent ones.
     !round.state.is_ephemeral(node)
         && (is_unreachable(round, node) || waited_ms > UNSTAGE_DEADLINE_MS)
 }
@@ -57,8 +57,8 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
         .open_nodes()
         .find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
     let what = Intervention::Excuse { node: node.clone() };
-    // `apply` would reject an excuse of the last node, or one that the operation has no room to
-    // store.
+    // The state machine would reject an excuse of the last node, or one that the operation has no
+    // room to store.
     if operation.is_last_unexcused_node(node) || !has_room_for(round.state, operation, &what) {
         return None;
     }
@@ -77,12 +77,12 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
 /// Why the rescue goes on without the node; `None` if it has to wait for it.
 fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Option<&'static str> {
     let is_held = round.state.is_held(node);
+    // Undoing a removal restores the plugin's configurations. Kong cannot start with them on a node
+    // that lacks the plugin, so every node must get it first.
+    let undoes_removal = round.operation.previous.is_none();
     match step.kind {
         StepKind::Unstage if is_held => Some("it is held, and deletes its staged files afterwards"),
-        // Without a previous release, this undoes a removal and so restores configurations. A node
-        // without the plugin could not start with them, so none is excused.
-        _ if round.operation.previous.is_none() => None,
-        StepKind::Stage | StepKind::Preflight | StepKind::Enable => {
+        StepKind::Stage | StepKind::Preflight | StepKind::Enable if !undoes_removal => {
             if is_held {
                 Some("it is held, and the other nodes must not wait with a harmful release")
             } else if is_unreachable(round, node) && !round.state.is_ephemeral(node) {
@@ -124,6 +124,7 @@ fn is_stuck(plugin: &PluginStatus) -> bool {
     plugin.waiting.is_some() || plugin.failure.is_some()
 }
 
+/// Whether the node's agent is silent, or is *cloned*: two agents run under the node's id.
 fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     matches!(
         round.fleet.liveness(node, round.now),

@@ -81,6 +81,14 @@ impl ComparedRequest {
     }
 }
 
+/// How a group stores its plugin configurations.
+struct GroupStorage {
+    /// kctl may not write them.
+    is_read_only: bool,
+    /// kctl writes declarative files instead of a database.
+    is_in_files: bool,
+}
+
 impl Api {
     /// The view of a comparison. After a change, `check` watches the group's traffic for harm. The
     /// view warns if that check could not see the traffic.
@@ -112,7 +120,8 @@ impl Api {
             .await
     }
 
-    /// Like [`Self::compare_with_kong`], as if Kong had the schemas and objects of `assumptions`.
+    /// Like [`Self::compare_with_kong`], but for a plan: `assumptions` has the plugin schemas,
+    /// routes, services and consumers that Kong lacks now, and will have when it is applied.
     pub(super) async fn compare_assuming(
         &self,
         group: GroupName,
@@ -121,11 +130,7 @@ impl Api {
         assumptions: Assumptions,
     ) -> Result<ComparedRequest, Fault> {
         let plugins = list_plugins_that_must_be_loaded(&request, &assumptions);
-        let (is_read_only, in_files) = self.publisher.view(|sources| {
-            kctl_admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
-            let is_read_only = kctl_admission::configs::ensure_writable(sources, &group).is_err();
-            Ok::<_, Fault>((is_read_only, sources.state.has_configs_in_files(&group)))
-        })?;
+        let storage = self.check_group(&group, &plugins)?;
 
         let (newest, secret_fields) = self
             .consensus
@@ -143,11 +148,11 @@ impl Api {
             list,
             secrets: secret_fields,
             // In a read-only group, the differences are only shown and never applied.
-            only_shown: is_read_only,
-            // Whether kctl writes declarative files instead of a database.
-            in_files,
+            only_shown: storage.is_read_only,
+            in_files: storage.is_in_files,
             blind,
             assumptions,
+            // No node has run Kong's validator on this request yet.
             is_validated: false,
         };
         let base = newest.map_or(0, |revision| revision.number);
@@ -162,6 +167,21 @@ impl Api {
             base,
             stored: question.stored,
             answer,
+        })
+    }
+
+    /// Checks that the group's nodes have loaded `plugins`, and tells how it stores configurations.
+    fn check_group(
+        &self,
+        group: &GroupName,
+        plugins: &BTreeSet<String>,
+    ) -> Result<GroupStorage, Fault> {
+        self.publisher.view(|sources| {
+            kctl_admission::configs::ensure_loaded_everywhere(sources, group, plugins)?;
+            Ok(GroupStorage {
+                is_read_only: kctl_admission::configs::ensure_writable(sources, group).is_err(),
+                is_in_files: sources.state.has_configs_in_files(group),
+            })
         })
     }
 

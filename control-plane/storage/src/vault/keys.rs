@@ -55,7 +55,7 @@ pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
 /// `SEALING_KEY_WRONG`.
 pub fn ensure_has_key(needed: Option<&str>, member: &str, key_ids: &[String]) -> Result<(), Fault> {
     match needed {
-        Some(id) if key_ids.iter().all(|key_id| key_id != id) => Err(missing_key_error(member, id)),
+        Some(id) if !key_ids.iter().any(|key_id| key_id == id) => Err(missing_key_error(member, id)),
         _ => Ok(()),
     }
 }
@@ -63,44 +63,44 @@ pub fn ensure_has_key(needed: Option<&str>, member: &str, key_ids: &[String]) ->
 /// The members whose files do not begin with the key `id`, or that do not answer.
 fn members_not_ready_for(
     state: &ClusterState,
-    members: &HoldingsByMember,
+    reports: &HoldingsByMember,
     id: &str,
 ) -> Vec<String> {
     state
         .members
         .iter()
         .filter(|(_, member)| member.standing != MemberState::Removed)
-        .filter(|(member, _)| first_key_id(members, **member) != Some(id))
-        .map(|(member, _)| member.to_string())
+        .filter(|(member_id, _)| first_key_id(reports, **member_id) != Some(id))
+        .map(|(member_id, _)| member_id.to_string())
         .collect()
 }
 
-fn first_key_id(members: &HoldingsByMember, member: u64) -> Option<&str> {
-    let report = members.get(&member)?;
+fn first_key_id(reports: &HoldingsByMember, member_id: u64) -> Option<&str> {
+    let report = reports.get(&member_id)?;
     report.sealing_keys.first().map(String::as_str)
 }
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
-pub fn is_rotation_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
+pub fn is_rotation_due(state: &ClusterState, reports: &HoldingsByMember, id: &str) -> bool {
     let has_rotated_to_it = state
         .sealing
         .as_ref()
         .is_some_and(|sealing| sealing.key == id);
     state.feature_level >= KEY_REPORTS_LEVEL
         && !has_rotated_to_it
-        && members_not_ready_for(state, members, id).is_empty()
+        && members_not_ready_for(state, reports, id).is_empty()
 }
 
-/// Members that lack the cluster's key, and a change of the key that is not complete.
-pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condition> {
+/// Warnings for the cluster's status: members that lack its key, and an unfinished rotation.
+pub fn conditions(state: &ClusterState, reports: &HoldingsByMember) -> Vec<Condition> {
     let required_id = required_file_key_id(state);
     let mut conditions = Vec::new();
-    for (id, member) in members {
-        if member.level >= KEY_REPORTS_LEVEL
+    for (member_id, report) in reports {
+        if report.level >= KEY_REPORTS_LEVEL
             && let Err(fault) = ensure_has_key(
                 required_id.as_deref(),
-                &format!("member {id}"),
-                &member.sealing_keys,
+                &format!("member {member_id}"),
+                &report.sealing_keys,
             )
         {
             conditions.push(Condition {
@@ -110,19 +110,19 @@ pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condi
             });
         }
     }
-    conditions.extend(pending_rotation(state, members));
+    conditions.extend(pending_rotation(state, reports));
     conditions
 }
 
 /// A warning if some members have a new key first in their files, but others do not yet.
-fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<Condition> {
+fn pending_rotation(state: &ClusterState, reports: &HoldingsByMember) -> Option<Condition> {
     let current_id = current_key_id(state);
-    let new_id = members
+    let new_id = reports
         .values()
-        .filter(|member| member.level >= KEY_REPORTS_LEVEL)
-        .filter_map(|member| member.sealing_keys.first())
+        .filter(|report| report.level >= KEY_REPORTS_LEVEL)
+        .filter_map(|report| report.sealing_keys.first())
         .find(|id| Some(*id) != current_id.as_ref())?;
-    let members_behind = members_not_ready_for(state, members, new_id);
+    let members_behind = members_not_ready_for(state, reports, new_id);
     if members_behind.is_empty() {
         return None;
     }

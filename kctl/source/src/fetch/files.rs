@@ -3,6 +3,9 @@
 //! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A
 //! *bundle* is an archive of rocks with their lock, which lists exact versions and digests; it is
 //! unpacked, and becomes the command's only rocks server.
+//!
+//! The `catalog` finds and downloads rocks. *Packing* is the later step that turns each source into
+//! a release.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -134,13 +137,17 @@ impl FetchedSources {
             .await?;
         // The first source must be a plugin. If it has none, packing reports that.
         let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
-        // `published` is what a plugin's release records about its rock. This rock was not found
-        // by its name on a rocks server, so the release records no server (`origin`).
-        let published = is_plugin.then(|| PublishedRock {
-            origin: None,
-            ..rock.published()
-        });
-        self.push_rock(rock, published);
+        let release_info = if is_plugin {
+            Some(PublishedRock {
+                // The origin is the rocks server on which a rock was found by its name.
+                origin: None,
+                ..rock.published()
+            })
+        } else {
+            // A library gets no release of its own.
+            None
+        };
+        self.push_rock(rock, release_info);
         Ok(())
     }
 
@@ -164,23 +171,19 @@ impl FetchedSources {
             ));
         }
 
-        let label = format!("the lock in {name}");
-        let lock = parse_lock(&label, Ok(files.remove(bundle::LOCK).unwrap_or_default()))?;
-        let requested: Vec<Requirement> = lock
+        let lock_file = take_bundled_lock(&name, &mut files)?;
+        let requested: Vec<Requirement> = lock_file
+            .lock
             .requested
             .iter()
-            .map(|name| Requirement::any(name))
+            .map(|rock_name| Requirement::any(rock_name))
             .collect();
-        let lock_file = LockFile {
-            label,
-            lock,
-            is_bundled: true,
-        };
         if requested.is_empty() {
             return Err(lock_file.mismatch_error("it names no plugin").into());
         }
 
         self.unpack_as_only_server(name, &files)?;
+        // Provided rocks are those that the nodes have already.
         self.note_provided_rocks(&lock_file.lock);
         // The file of `--lock` takes precedence over the bundle's own lock.
         self.catalog.lock.get_or_insert(lock_file);
@@ -188,6 +191,7 @@ impl FetchedSources {
         for wanted in requested {
             self.add_rock(wanted, RockRole::PluginOrLibrary).await?;
         }
+        // The bundle may list a library first, but the first source must be a plugin.
         Ok(self.begin_with_plugin().await?)
     }
 
@@ -201,6 +205,18 @@ impl FetchedSources {
             .replace(vec![Server::bundle(name, directory)]);
         Ok(())
     }
+}
+
+/// Removes the lock from a bundle's files, and parses it.
+fn take_bundled_lock(bundle_name: &str, files: &mut bundle::Files) -> Result<LockFile, Fault> {
+    let label = format!("the lock in {bundle_name}");
+    let read_result = Ok(files.remove(bundle::LOCK).unwrap_or_default());
+    let lock = parse_lock(&label, read_result)?;
+    Ok(LockFile {
+        label,
+        lock,
+        is_bundled: true,
+    })
 }
 
 /// `None` if the path is not a bundle, or cannot be opened; packing reports the latter.

@@ -38,25 +38,30 @@ pub struct Plan {
     pub changes: Vec<ConfigChange>,
     /// The plugins whose configurations are deferred.
     pub deferred: BTreeSet<String>,
-    /// What to write before the installs, because their releases reject Kong's present values.
+    /// Configurations to write before the installs instead of after them, because the new releases
+    /// reject the values that Kong has now.
     pub first_values: Option<Files>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
 }
 
-/// Makes the plan. If a release has no field for a value that Kong has now, this also permits its
-/// install to drop that value, in `changes.options`.
+/// Makes the plan. `timing` says whether it is applied now, or later, after decK has created the
+/// routes, services and consumers of the files.
+///
+/// A new release may lack a field that has a value in Kong. The permission to drop that value is
+/// recorded in `plugin_changes.options`, for the install.
 pub async fn make(
     ctx: &CommandContext,
     files: &Files,
-    changes: &mut PluginChanges,
+    plugin_changes: &mut PluginChanges,
     timing: Timing,
 ) -> Outcome<Plan> {
-    let mut warnings = changes.warnings.clone();
-    let mut installs = releases::plan_installs(ctx, changes, timing, &mut warnings).await?;
-    let removals = releases::plan_removals(ctx, changes, timing, &mut warnings).await?;
-    let mut schemas = Schemas::read(ctx, changes, &installs).await?;
+    let mut warnings = plugin_changes.warnings.clone();
+    let mut installs = releases::plan_installs(ctx, plugin_changes, timing, &mut warnings).await?;
+    let removals = releases::plan_removals(ctx, plugin_changes, timing, &mut warnings).await?;
+    let mut schemas = Schemas::read(ctx, plugin_changes, &installs).await?;
 
+    // An older cluster cannot make a forecast. Then all plugins with a new schema are deferred.
     let mut forecast = forecast_or_defer_all(ctx, files, &mut schemas, timing).await?;
     let compared_files = without_deferred(files, &schemas);
     let deferred_files = files.filter_by_plugin(|plugin| schemas.is_deferred(plugin));
@@ -64,8 +69,9 @@ pub async fn make(
 
     let mut comparison = forecast.comparison.take().unwrap_or_default();
     let deferred = list_configured_plugins(&deferred_files);
-    trim_comparison(&mut comparison, &deferred, &changes.options);
+    trim_comparison(&mut comparison, &deferred, &plugin_changes.options);
 
+    // These plugins have secrets that their schemas do not mark.
     schemas.mask_all_values_of(&forecast.with_secret_fields);
     let value_check = ValueCheck {
         ctx,
@@ -77,7 +83,7 @@ pub async fn make(
     let first_values = value_check
         .run(
             &mut installs,
-            &mut changes.options,
+            &mut plugin_changes.options,
             &mut comparison,
             &mut warnings,
         )
@@ -87,19 +93,20 @@ pub async fn make(
         warnings.push("apply cannot write these configurations, because the group has neither a database nor --own-config".to_owned());
     }
 
-    let config_changes = comparison.changes.clone();
+    let unmasked_changes = comparison.changes.clone();
+    let objects_for_deck_to_create = forecast.awaited;
     let mut report = DiffOutput {
         installs,
         removals,
         after_installs: deferred_files.request.configs.len(),
-        from_deck: forecast.awaited,
+        from_deck: objects_for_deck_to_create,
         ..DiffOutput::new(comparison, Some(&compared_files))
     };
     add_masked_warnings(&mut report, &warnings);
     report.mask_plan();
     Ok(Plan {
         report,
-        changes: config_changes,
+        changes: unmasked_changes,
         deferred,
         first_values,
         is_read_only: forecast.read_only,

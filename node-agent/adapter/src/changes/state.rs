@@ -1,5 +1,5 @@
-//! What the adapter keeps in memory between changes of Kong's plugins. Other jobs can only wait for
-//! a change, and read the number of reloads.
+//! What the adapter keeps in memory between changes of Kong's plugins. Code outside the module
+//! `changes` can only wait for a change, and read the number of reloads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,21 +22,24 @@ pub(crate) struct ChangeState {
     change_lock: tokio::sync::Mutex<()>,
     /// Ends a change's wait for its *proof*, the check that the new workers run the plugins.
     proof_given_up: Notify,
+    /// The last `nginx -t`, if it passed. A change that follows soon need not repeat it.
     passed_nginx_test: Mutex<Option<PassedTest>>,
     reloads: AtomicU64,
     migration_facts: Mutex<MigrationFacts>,
+    /// Which plugin servers were moved into the control groups (cgroups) of Kong's master.
     server_groups: Mutex<ServerGroups>,
 }
 
-/// A successful `nginx -t`, with the master and the time of the files that it tested.
+/// A successful `nginx -t`. It counts only while `master` and `prepared_at` stay the same.
 #[derive(Debug)]
 pub(super) struct PassedTest {
     pub started_at: Instant,
     pub master: ProcessId,
+    /// When `kong prepare` wrote the tested files.
     pub prepared_at: SystemTime,
 }
 
-/// What earlier attempts found out about the database.
+/// What earlier changes found out about the plugins' database migrations.
 #[derive(Debug, Default)]
 pub(super) struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it

@@ -23,7 +23,7 @@ pub type Conflicts = BTreeSet<[(PluginName, Placement); 2]>;
 pub(super) enum Choice {
     /// The enabled release.
     Enabled,
-    /// For a preflight: also a staged release.
+    /// Also a staged release. This is for the preflight, the test before a release is enabled.
     Staged,
 }
 
@@ -42,6 +42,7 @@ pub(super) fn add(
     let mut to_visit = vec![plugin.clone()];
     while let Some(current) = to_visit.pop() {
         let Some(placement) = wanted.listed.get(&current).map(ReleaseRef::placement) else {
+            // A disabled plugin brings no modules, so it conflicts with nothing.
             continue;
         };
         for (other, present) in wanted.listed.clone() {
@@ -56,16 +57,16 @@ pub(super) fn add(
                 continue;
             };
 
-            let next_release = match find_change(other_spec, &present, choice) {
-                Some(Change::To(release)) => Some(release),
-                Some(Change::Disable) => None,
-                None => continue,
-            };
-            if next_release.is_some_and(|next_release| !observed.has_stored(&other, next_release)) {
-                return None;
+            match find_change(other_spec, &present, choice) {
+                Change::Stay => continue,
+                Change::Disable => wanted.change(&other, None),
+                Change::To(release) => {
+                    if !observed.has_stored(&other, release) {
+                        return None;
+                    }
+                    wanted.change(&other, Some(release));
+                }
             }
-
-            wanted.change(&other, next_release);
             changed.insert(other.clone());
             to_visit.push(other);
         }
@@ -77,6 +78,8 @@ pub(super) fn add(
 enum Change<'a> {
     To(&'a ReleaseRef),
     Disable,
+    /// The spec offers no other release, so the conflict remains.
+    Stay,
 }
 
 /// Finds how the spec lets a companion get away from its `present` release.
@@ -84,19 +87,19 @@ fn find_change<'a>(
     spec: &'a PluginSpec,
     present: &ReleaseRef,
     choice: Choice,
-) -> Option<Change<'a>> {
+) -> Change<'a> {
     let Some(enabled) = &spec.enabled else {
-        return Some(Change::Disable);
+        return Change::Disable;
     };
     if !enabled.is_same_as(present) {
-        return Some(Change::To(enabled));
+        return Change::To(enabled);
     }
     match choice {
-        Choice::Enabled => None,
+        Choice::Enabled => Change::Stay,
         Choice::Staged => spec
             .staged
             .iter()
             .find(|release| !release.is_same_as(present))
-            .map(Change::To),
+            .map_or(Change::Stay, Change::To),
     }
 }

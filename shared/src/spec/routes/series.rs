@@ -1,6 +1,6 @@
 //! Counts Kong's responses (*answers*) on one route over time.
 //!
-//! Most routes are idle most of the time. So unlike a timeline, a [`Series`] stores only the
+//! Most routes are idle most of the time. So a [`Series`] stores only the
 //! [`Span`]s that had answers. Spans merge as they age, when they come to lie in the same *cell* of
 //! a [`Grid`]. All routes of a node share one grid, so their series can be added up.
 //!
@@ -68,22 +68,21 @@ impl Series {
     /// Adds a span of any age. It merges into the span of the cell in which it ends, if that cell
     /// has one.
     pub(super) fn add(&mut self, span: Span, grid: &Grid) {
-        // If it ends within an existing span, its cell need not be computed. This is nearly always
-        // so in a series that sums thousands of routes.
-        let index = self.count_spans_before(span.last);
-        if let Some(enclosing) = self.spans.get_mut(index)
-            && enclosing.first <= span.last
-        {
+        // This shortcut saves computing the cell. It nearly always applies in a series that sums
+        // thousands of routes.
+        if let Some(enclosing) = self.find_span_containing(span.last) {
             enclosing.absorb(&span);
             return;
         }
 
-        // Skip the spans of earlier cells. The next span shares this cell, unless it lies after it.
         let cell_start = grid.find_cell_start(span.last);
         let index = self.count_spans_before(cell_start);
         if let Some(existing) = self.spans.get_mut(index) {
-            let begins_before_new_end = existing.first <= span.last;
-            if begins_before_new_end || grid.find_cell_start(existing.last) == cell_start {
+            // `existing` is the first span that ends in this cell or in a later one. If it began
+            // before `span` ended, it touches this cell. Otherwise it must end in this cell.
+            let shares_cell =
+                existing.first <= span.last || grid.find_cell_start(existing.last) == cell_start;
+            if shares_cell {
                 existing.absorb(&span);
                 return;
             }
@@ -93,6 +92,11 @@ impl Series {
         if self.spans.len() == self.spans.capacity() {
             self.make_room(grid);
         }
+    }
+
+    fn find_span_containing(&mut self, time: Timestamp) -> Option<&mut Span> {
+        let index = self.count_spans_before(time);
+        self.spans.get_mut(index).filter(|span| span.first <= time)
     }
 
     fn make_room(&mut self, grid: &Grid) {

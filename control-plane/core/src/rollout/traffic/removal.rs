@@ -55,14 +55,15 @@ pub(super) fn judge_nodes<'a>(
     changed_at: Timestamp,
 ) -> Vec<JudgedNode<'a>> {
     let group = &round.operation.group;
-    let key = &route_watches::operation_key(round.operation);
+    let route_report_key = &route_watches::operation_key(round.operation);
     NodeTraffic::of_serving_nodes(round.state, round.fleet, group)
         .into_iter()
         .map(|traffic| {
+            // Kong's workers serve a change in the database only after a delay.
             let served_at = changed_at.plus_ms(traffic.report.config_delay_ms);
             let change = NodeChange {
                 group,
-                key,
+                key: route_report_key,
                 changed_at,
                 served_at,
             };
@@ -88,13 +89,13 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
 
     // Do not abort if nothing was taken away yet, or if another operation of the same batch can no
     // longer roll back: a batch succeeds or fails as a whole.
-    let steps = runbook::compensate_removal(round.state, operation);
-    if steps.is_empty() || batch::find_irreversible_sibling(round.state, operation).is_some() {
+    let rollback_steps = runbook::compensate_removal(round.state, operation);
+    if rollback_steps.is_empty() || batch::find_irreversible_sibling(round.state, operation).is_some() {
         return None;
     }
     let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);
     let error = Failure::new(finding.harm.code(), message);
-    Some(round.reroute_command(Phase::RollingBack, Some(error), steps))
+    Some(round.reroute_command(Phase::RollingBack, Some(error), rollback_steps))
 }
 
 fn is_reason_to_abort(finding: &Finding) -> bool {
@@ -102,6 +103,7 @@ fn is_reason_to_abort(finding: &Finding) -> bool {
 }
 
 /// Returns the wait for a busy node that has not served enough requests without the configurations.
+/// The step `detach` deleted the last of them at `deleted_at`.
 pub(in crate::rollout) fn check_watch_after_detach(
     round: &PlanningRound<'_>,
     deleted_at: Timestamp,

@@ -22,19 +22,19 @@ use crate::state::{batch, churn, configs, entities, fence};
 
 /// Passes the barrier after step `from`, which moves the cursor to the next step.
 ///
-/// `checked` says what the step has checked on traffic. `scanned` is the grant of the scan for
-/// plugin configurations that the leader relied on.
+/// `summary` describes the step's result, and `traffic_summary` is its part about traffic. In a
+/// removal, `scan_grant` identifies the scan of Kong that found no configuration of the plugin.
 pub(in crate::state) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
     from: usize,
     summary: String,
-    checked: Option<String>,
-    scanned: Option<Grant>,
+    traffic_summary: Option<String>,
+    scan_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
-    ensure_barrier_can_pass(state, at, operation, from, scanned)?;
+    ensure_barrier_can_pass(state, at, operation, from, scan_grant)?;
 
     // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
     let failed_nodes: Vec<_> = operation.steps[from]
@@ -48,9 +48,9 @@ pub(in crate::state) fn advance(
             .retain(|node, _| !failed_nodes.contains(node));
     }
 
-    operation.steps[from].checked = checked;
+    operation.steps[from].checked = traffic_summary;
     pass_barrier(operation, at, from, summary);
-    // After the last step, have the plugin's configurations compared with Kong again.
+    // If that was the last step, this has the plugin's configurations compared with Kong again.
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::BarrierPassed {
@@ -64,7 +64,7 @@ fn ensure_barrier_can_pass(
     at: LogStamp,
     operation: &Operation,
     from: usize,
-    scanned: Option<Grant>,
+    scan_grant: Option<Grant>,
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     let step = &operation.steps[from];
@@ -83,7 +83,7 @@ fn ensure_barrier_can_pass(
     ensure_batch_is_ready(state, operation)?;
     ensure_earlier_barriers_passed(operation, from)?;
     // A removal needs a fresh scan that found no configuration of the plugin in Kong.
-    fence::check(state, operation, from, scanned)?;
+    fence::check(state, operation, from, scan_grant)?;
     // The step that re-creates deleted configurations ends with a command of its own.
     if step.kind == StepKind::Attach {
         return Err(superseded(
@@ -139,18 +139,19 @@ fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<
     Ok(())
 }
 
-/// Checks that all earlier steps are over. A removal must also have passed the barriers that `step`
-/// depends on: it unloads the plugin only after its configurations are deleted (`Detach`), and
+/// Checks that all earlier steps are over. A removal must also have passed the barriers that this
+/// step needs: it unloads the plugin only after its configurations are deleted (`Detach`), and
 /// deletes files only after all nodes have unloaded it (`Disable`).
 pub(super) fn ensure_earlier_barriers_passed(
     operation: &Operation,
-    step: usize,
+    step_index: usize,
 ) -> Result<(), Rejection> {
-    let kind = operation.steps[step].kind;
+    let kind = operation.steps[step_index].kind;
+    let earlier_steps = &operation.steps[..step_index];
     if Mutant::GuardOnlyAtPropose.is_planted() {
         return Ok(());
     }
-    if operation.steps[..step].iter().any(|step| !step.is_over()) {
+    if earlier_steps.iter().any(|step| !step.is_over()) {
         return Err(superseded(&operation.id, "an earlier step is not over"));
     }
 
@@ -158,7 +159,7 @@ pub(super) fn ensure_earlier_barriers_passed(
         return Ok(());
     }
     let has_passed = |wanted: StepKind| {
-        operation.steps[..step]
+        earlier_steps
             .iter()
             .rfind(|step| step.kind == wanted)
             .is_some_and(|step| step.phase == StepPhase::Done)

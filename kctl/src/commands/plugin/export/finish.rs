@@ -3,11 +3,14 @@
 //!
 //! A [`Tree`] has the new files in memory. The [`Target`] is the directory that gets them, and may
 //! hold an earlier export. The *lock* is the file of `--lock`, which records the chosen rocks.
+//!
+//! `target.image` has the Kong settings of the image that the export is added to. `target.lua_dir`
+//! is the path at which that Kong will see the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_kong::environment::variable;
+use kctl_kong::environment::variable as variable_for_setting;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -53,9 +56,10 @@ pub(super) async fn test_and_write(
     let tree = Tree::of(releases, args.socket_dir.as_deref())?;
     let settings = tree.settings(&target.lua_dir, &target.image)?;
     ensure_no_needed_plugin_is_dropped(target, &tree)?;
-    announce_changes(target, &tree, releases, &settings);
-    // Compiled libraries are checked against this machine, which stands for the image only if it
-    // has a Kong.
+    announce_lost_files(target, &tree, releases);
+    announce_extended_settings(target, &settings);
+    // A machine with a Kong is taken to be the image. Only then must the plugins' compiled
+    // libraries fit this machine.
     if kong.is_some() {
         check::ensure_libraries_fit(releases)?;
     }
@@ -71,7 +75,7 @@ pub(super) async fn test_and_write(
 
     let environment = settings
         .into_iter()
-        .map(|(key, value)| (variable(&key), value))
+        .map(|(key, value)| (variable_for_setting(&key), value))
         .collect();
     target.write(&tree, &environment)?;
     if let Some(lock) = lock {
@@ -101,13 +105,8 @@ fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Resul
     Ok(())
 }
 
-/// Says what the export deletes, replaces and extends.
-fn announce_changes(
-    target: &Target,
-    tree: &Tree<'_>,
-    releases: &[Release],
-    settings: &BTreeMap<String, String>,
-) {
+/// Says which plugins and Lua modules the export deletes or replaces.
+fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[Release]) {
     let Target { image, lua_dir, .. } = target;
     for plugin in target.list_dropped(tree) {
         eprintln!("▲ deletes    {plugin} of the earlier export");
@@ -129,6 +128,12 @@ fn announce_changes(
             Vec::from_iter(modules).join(", ")
         );
     }
+}
+
+/// Names the image's settings that the export adds to, such as `plugins`. This leaves out those of
+/// plugin servers, because the export overwrites a server's socket and commands.
+fn announce_extended_settings(target: &Target, settings: &BTreeMap<String, String>) {
+    let image = &target.image;
     let extended = Vec::from_iter(
         settings
             .keys()

@@ -1,5 +1,11 @@
-//! Parses Lua's statements. They leave no nodes of their own, only their expressions, declarations
-//! and assignments.
+//! Parses Lua's statements, to learn which values reach which variables.
+//!
+//! The parser adds a *node* to the program for each expression, declaration and assignment, but
+//! none for control flow. `return x` counts as an assignment of `x` to the `Result` node of its
+//! function or file. An assignment's [`Form`] tells how it was written.
+//!
+//! A syntax error does not stop the parser; it marks the file as [`Syntax::Guessed`]. `self.at` is
+//! the index of the next token, and `descend` limits the depth of recursion.
 
 use super::variables::Assignments;
 use super::{END_OF_FILE, Parser, Syntax};
@@ -54,7 +60,7 @@ impl<'a> Parser<'a, '_> {
                 self.read_name();
             }
             "do" => self.read_block("end"),
-            // Its body follows as a statement `do`.
+            // Read only the condition. The body, `do … end`, is read as the next statement.
             "while" => {
                 self.read_expression();
             }
@@ -75,7 +81,8 @@ impl<'a> Parser<'a, '_> {
 
     fn read_assignment_or_call(&mut self) {
         if !self.is_at_name() && self.peek(0) != "(" {
-            // This may be the rest of a broken statement, such as the handler's table.
+            // No valid statement begins like this. Read it anyway: it may be the rest of a broken
+            // statement, such as the table that defines the plugin's handler.
             self.syntax = Syntax::Guessed;
             self.read_expression();
             return;
@@ -147,7 +154,7 @@ impl<'a> Parser<'a, '_> {
         self.expect("end");
         self.context = outer;
 
-        // The code below sees the assignments of all branches, and the last one wins.
+        // The Lua code after `end` sees the assignments of all branches, and the last one wins.
         for (variable, assignment) in branches.into_iter().flatten() {
             self.variables.assign(variable, assignment);
         }

@@ -6,7 +6,7 @@
 //!
 //! 1. Get the spec from the control plane, or take the last known one if no member answers.
 //! 2. Decide which releases Kong should load ([`kctl_agent_core::boot_plan`]).
-//! 3. Fetch missing files, and link them in a link directory.
+//! 3. Fetch missing files, and make a directory of links to them for Kong's Lua path.
 //! 4. Test that Kong can load them.
 //! 5. Write kong.conf.
 //!
@@ -75,7 +75,8 @@ pub struct BootGateOptions {
 /// What the caller of the boot gate does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextStep {
-    /// Others start Kong, so the gate first tests that Kong can load the plugins.
+    /// The caller exits, as on a host where systemd starts Kong. So the gate first tests that Kong
+    /// can load the plugins.
     Exits,
     /// The caller starts Kong itself, as in a container, so no separate test is needed. Its
     /// kong.conf is new, so the spec alone says which plugins are kctl's.
@@ -154,7 +155,10 @@ pub async fn prepare_node(
     options: &BootGateOptions,
 ) -> Result<BootOutcome, Obstacle> {
     let kong_config = config.kong()?;
-    if options.next_step == NextStep::Exits {
+    let is_on_host = options.next_step == NextStep::Exits;
+    if is_on_host {
+        // A killed Kong leaves sockets that keep nginx from starting. Kong's systemd unit does
+        // not delete them.
         stale_sockets::remove_all(&kong_config.prefix).await;
     }
     // Change nothing else while an agent or Kong runs.
@@ -162,7 +166,7 @@ pub async fn prepare_node(
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
             return check_beside_agent(config).map(BootOutcome::unchanged);
         }
-        opened => opened?.start(&config.node),
+        lock_result => lock_result?.start(&config.node),
     };
     let kong = Kong::with_limits(kong_config, Limits::default());
     let observed = kong.observe().await;
@@ -183,7 +187,7 @@ pub async fn prepare_node(
 
     // A decommissioned node stays unchanged, except in a container: there kong.conf is new, and
     // needs the plugins that the node keeps.
-    if is_decommissioned(ledger.record()) && options.next_step == NextStep::Exits {
+    if is_decommissioned(ledger.record()) && is_on_host {
         return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
     }
     install_plugins(config, options, &kong, observed, &mut ledger, lookup).await
@@ -202,7 +206,7 @@ fn choose_spec_timeout(options: &BootGateOptions, record: &LedgerState) -> Durat
     }
 }
 
-/// Whether the node was decommissioned and keeps its plugins.
+/// Whether the node was decommissioned and keeps its plugins. The spec calls that `released`.
 fn is_decommissioned(record: &LedgerState) -> bool {
     record.spec.as_ref().is_some_and(|spec| spec.released)
 }

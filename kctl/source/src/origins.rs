@@ -33,8 +33,8 @@ pub(super) struct Origins {
     pub installed: Vec<PluginView>,
     /// The plugin that the command replaces, if it says so.
     target: Option<String>,
-    /// Origins for rocks of which the cluster has recorded none. They come from a search for an
-    /// installed plugin's rock, or from a lock that the command rewrites.
+    /// Origins that the cluster has not recorded. For example, an upgrade searches the servers for
+    /// the rock of an installed plugin, and notes here which server had it.
     pub others: Vec<RockOrigin>,
 }
 
@@ -49,13 +49,13 @@ enum Relevance {
 }
 
 impl Origins {
-    /// Says which plugin the next rock replaces.
+    /// Sets the plugin to replace. [`Self::bind_rock`] prefers the origin of that plugin.
     pub fn set_target(&mut self, choice: &PluginChoice) {
         // An *instance* is a copy that `--as` installs under another name, so that name counts.
         self.target = choice.instance.clone().or(choice.name.clone());
     }
 
-    /// Makes `servers` take a rock that the command names from its origin, if it is installed.
+    /// If the `wanted` rock is installed already, makes `servers` fetch it from its origin.
     pub fn bind_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
         // --rocks-server is how a user moves a rock to another server.
         if servers.is_from_command_line() {
@@ -67,6 +67,7 @@ impl Origins {
         let is_wanted = |origin: &&RockOrigin| wanted.matches_name(&origin.rock);
         for plugin in &plugins {
             if let Some(origin) = plugin.origin.as_ref().filter(is_wanted) {
+                // Pin both the rock and the plugin's libraries to their origins.
                 return servers.follow_release(origin, &plugin.libraries);
             }
         }
@@ -76,9 +77,10 @@ impl Origins {
             .iter()
             .flat_map(|plugin| &plugin.libraries)
             .chain(&self.others);
-        origins
-            .find(is_wanted)
-            .map_or(Ok(()), |origin| servers.pin_to_origin(origin))
+        match origins.find(is_wanted) {
+            Some(origin) => servers.pin_to_origin(origin),
+            None => Ok(()),
+        }
     }
 
     /// The installed plugins, in the order in which their origins count. The order matters because

@@ -9,7 +9,7 @@
 //! - `prove` runs the *proof*: a check that Kong's new workers run the wanted releases.
 //!
 //! If Kong is down, `next_start` writes the change for Kong's next start instead. The other modules
-//! each handle one special case.
+//! each handle one special case, such as the *servers*: the processes that run plugins in Go.
 //!
 //! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
 //! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
@@ -103,19 +103,14 @@ impl Changes for Kong {
             self.test_and_migrate_for_next_start(wanted, plugin).await?;
         }
 
-        // The proof of the next start must not read the errors of earlier starts.
+        // Note where the error logs end now, so the proof of the next start skips older errors.
         let logs = prepared
             .map(|prepared| prepared.error_logs(self.prefix()))
             .unwrap_or_default();
         self.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
 
-        // kctl's first change on a node warns if the agent cannot see how Kong is started. Until
-        // that change, kong.conf does not name kctl's directory of links to releases.
-        let (_, link_dir) = self.read_configured_plugins()?;
-        let is_first_change = link_dir.is_none();
-        let running_processes = None;
-        self.record_start_visibility(is_first_change, running_processes);
+        self.note_unseen_start()?;
         self.configure_next_start(wanted).await.map(drop)
     }
 
@@ -138,7 +133,7 @@ impl Changes for Kong {
             self.optional_request_timeout(intent.purpose),
             self.record_data_planes(),
         );
-        let (dropped, _planes_result) = tokio::join!(
+        let (dropped_values, _planes_result) = tokio::join!(
             self.find_dropped_values(wanted, before, intent),
             record_planes
         );
@@ -148,7 +143,7 @@ impl Changes for Kong {
             .await;
         self.unless_stopping(result).await?;
 
-        self.notices.replace_dropped_values(intent, dropped);
+        self.notices.replace_dropped_values(intent, dropped_values);
         self.learn_running_schemas().await;
         Ok(())
     }
@@ -182,6 +177,17 @@ impl Changes for Kong {
 }
 
 impl Kong {
+    /// Records a warning if this is kctl's first change on the node, and the agent cannot see the
+    /// command that starts Kong. That command might set `KONG_PLUGINS`, which overrides kong.conf.
+    fn note_unseen_start(&self) -> Result<(), Failure> {
+        // The first change adds kctl's directory of links to releases to kong.conf.
+        let (_, link_dir) = self.read_configured_plugins()?;
+        let is_first_change = link_dir.is_none();
+        let running_processes = None;
+        self.record_start_visibility(is_first_change, running_processes);
+        Ok(())
+    }
+
     /// Tests and migrates `plugin` while Kong is down. If another problem will still keep Kong from
     /// starting, records that problem for the node's status.
     async fn test_and_migrate_for_next_start(

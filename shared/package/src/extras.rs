@@ -1,5 +1,5 @@
 //! Extra modules: Lua files outside `kong/plugins/NAME` that are installed with a plugin, including
-//! those of the given dependencies. Their paths are relative to a Lua root, e.g. `resty/foo.lua`.
+//! those of its dependencies. Their paths are relative to a Lua root, e.g. `resty/foo.lua`.
 
 mod shadow;
 
@@ -49,26 +49,32 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
         return invalid("is not a Lua module");
     };
     let is_in_plugin_dir = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    // Lua would read a dot in the name as a directory separator.
+    // `require "foo.bar"` looks for `foo/bar.lua`, so it could never load `foo.bar.lua`. A repeated
+    // ending, as in `foo.lua.lua`, is tolerated.
     let has_dot_in_name = stem.trim_end_matches(".lua").contains('.');
     if is_in_plugin_dir || path::is_hidden(file) || has_dot_in_name {
         return invalid("cannot be a module beside the plugin");
     }
+    ensure_not_of_other_plugin(file)
+}
 
-    // Another `kong/plugins/NAME` may hold shared modules, but no plugin.
-    if let Some(place) = path::split_at_lua_root(file) {
-        if is_bundled(place.name) {
-            let message = format!(
-                "{} belongs to a plugin that comes with Kong",
-                quote_name(file)
-            );
-            return Err(packing_error(Code::PLUGIN_BUNDLED, message));
-        }
-        if ENTRY_POINTS.contains(&place.rest) {
-            let message = format!("{} belongs to another plugin", quote_name(file));
-            return Err(Fault::new(Code::MULTIPLE_PLUGINS, message)
-                .hint("install each plugin separately; only modules can be packed with a plugin"));
-        }
+/// A file in another `kong/plugins/NAME` may be a shared module. But it must not be that plugin's
+/// handler or schema, nor belong to a plugin that comes with Kong.
+fn ensure_not_of_other_plugin(file: &str) -> Result<(), Fault> {
+    let Some(plugin_path) = path::split_at_lua_root(file) else {
+        return Ok(());
+    };
+    if is_bundled(plugin_path.name) {
+        let message = format!(
+            "{} belongs to a plugin that comes with Kong",
+            quote_name(file)
+        );
+        return Err(packing_error(Code::PLUGIN_BUNDLED, message));
+    }
+    if ENTRY_POINTS.contains(&plugin_path.rest) {
+        let message = format!("{} belongs to another plugin", quote_name(file));
+        return Err(Fault::new(Code::MULTIPLE_PLUGINS, message)
+            .hint("install each plugin separately; only modules can be packed with a plugin"));
     }
     Ok(())
 }

@@ -77,17 +77,20 @@ pub(super) fn change_node(
             });
         }
         NodeChange::Unhold => node_mut(state, &node)?.hold = None,
-        // An agent tries again whatever failed before, once it gets a new grant (log position).
+        // `anew` is the log position of the latest request to retry. A new value lets the agent
+        // repeat the changes that have failed.
         NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
         NodeChange::Decommission { attested } => {
             leaving::decommission(state, at, &node, attested, reason)?;
         }
         NodeChange::LeaveWithPlugins => leaving::leave_with_plugins(state, at, &node, reason)?,
         NodeChange::Stay => leaving::cancel_decommissioning(state, at, &node)?,
+        // The node has finished leaving. `answer` identifies the agent's report that says so.
         NodeChange::Forget { answer, .. } => {
             leaving::ensure_report_is_current(state, &node, answer)?;
             remove_with_tombstone(state, at, &node);
         }
+        // `nonce` identifies the agent's installation, and `boot` is the number of its start.
         NodeChange::Readmit { nonce, boot, since } => {
             readmission::ensure_no_agent_accepted_since(state, &node, since)?;
             readmission::readmit(state, at, &node, nonce, boot)?;

@@ -19,7 +19,7 @@ use crate::rocks::{Rock, WantedBy};
 /// Whether the rocks of a solution can run beside the releases in the cluster.
 enum SolutionFit {
     Fits(Vec<(Rock, RockContents)>),
-    /// This rock has a module that a release has with other content.
+    /// This rock and a release in the cluster have the same module, but with different content.
     Conflicts {
         name: String,
         version: RockVersion,
@@ -36,8 +36,8 @@ impl FetchedSources {
         provided: &Provided,
         releases: &mut ClusterReleases,
     ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
-        let locked = self.catalog.lock.iter().flat_map(|file| &file.lock.rocks);
-        let locked = locked.map(|rock| rock.name.clone()).collect();
+        let locked_rocks = self.catalog.lock.iter().flat_map(|file| &file.lock.rocks);
+        let locked = locked_rocks.map(|rock| rock.name.clone()).collect();
         let mut knowledge = Knowledge {
             provided: provided.clone(),
             locked,
@@ -116,8 +116,8 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Adds a possible cause to the solver's error: the lock, a failed server, or the server that
-    /// an installed rock is tied to.
+    /// Adds a possible cause to the solver's error: the lock file, a failed server, or the server
+    /// that an installed rock is tied to.
     fn explain_solver_error(&self, error: NoSolution, knowledge: &Knowledge) -> Fault {
         let NoSolution {
             fault,
@@ -146,12 +146,10 @@ impl FetchedSources {
             };
         }
 
-        // For an installed rock, kctl has asked only the server that the rock came from.
-        let missing_rock = knowledge
-            .versions
-            .keys()
-            .find(|name| needed_rocks.contains(*name));
-        match missing_rock {
+        // If the missing rock is installed already, kctl has searched only the server that it came
+        // from. The error then says so.
+        let mut searched_rocks = knowledge.versions.keys();
+        match searched_rocks.find(|name| needed_rocks.contains(*name)) {
             Some(name) => servers.mention_origin(&Requirement::any(name), fault),
             None => fault,
         }

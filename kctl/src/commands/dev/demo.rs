@@ -36,27 +36,9 @@ pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
 
-    let sample = plan.dir.join("sample");
-    let lua = sample.join("kong/plugins").join(SAMPLE);
-    std::fs::create_dir_all(&lua)?;
-    for (name, text) in SAMPLE_FILES {
-        std::fs::write(lua.join(name), text)?;
-    }
-    let path = sample.display().to_string();
-    run_kctl(plan, &["plugin", "install", &path, "--all-nodes"]).await?;
-
+    install_sample(plan).await?;
     let http = health::http_client()?;
-    for node in &plan.nodes {
-        match health::loaded_version(&http, &node.admin, SAMPLE).await? {
-            Some(version) => eprintln!("✔ {} reports that it runs {SAMPLE} {version}", node.id),
-            None => {
-                return Err(not_proven_error(format!(
-                    "{} does not run {SAMPLE}",
-                    node.id
-                )));
-            }
-        }
-    }
+    check_sample_runs(plan, &http).await?;
     run_kctl(plan, &["status"]).await?;
 
     if !once {
@@ -67,8 +49,38 @@ pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
 
     enable_on_route(plan, &http).await?;
     run_kctl(plan, &["plugin", "remove", SAMPLE, "--all-nodes", "--yes"]).await?;
+    check_sample_is_gone(plan, &http).await
+}
+
+async fn install_sample(plan: &Plan) -> Outcome {
+    let sample = plan.dir.join("sample");
+    let lua = sample.join("kong/plugins").join(SAMPLE);
+    std::fs::create_dir_all(&lua)?;
+    for (name, text) in SAMPLE_FILES {
+        std::fs::write(lua.join(name), text)?;
+    }
+    let path = sample.display().to_string();
+    run_kctl(plan, &["plugin", "install", &path, "--all-nodes"]).await
+}
+
+async fn check_sample_runs(plan: &Plan, http: &reqwest::Client) -> Outcome {
     for node in &plan.nodes {
-        if health::loaded_version(&http, &node.admin, SAMPLE)
+        match health::loaded_version(http, &node.admin, SAMPLE).await? {
+            Some(version) => eprintln!("✔ {} reports that it runs {SAMPLE} {version}", node.id),
+            None => {
+                return Err(not_proven_error(format!(
+                    "{} does not run {SAMPLE}",
+                    node.id
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn check_sample_is_gone(plan: &Plan, http: &reqwest::Client) -> Outcome {
+    for node in &plan.nodes {
+        if health::loaded_version(http, &node.admin, SAMPLE)
             .await?
             .is_some()
         {
@@ -116,17 +128,8 @@ async fn enable_on_route(plan: &Plan, http: &reqwest::Client) -> Outcome {
 
     for node in &plan.nodes {
         let url = format!("{}/sample", node.proxy);
-        let effect = tokio::time::timeout(CONFIG_TIMEOUT, async {
-            while !http
-                .get(&url)
-                .send()
-                .await
-                .is_ok_and(|response| response.headers().contains_key("x-hello"))
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        });
-        if effect.await.is_err() {
+        let wait = tokio::time::timeout(CONFIG_TIMEOUT, wait_for_sample_header(http, &url));
+        if wait.await.is_err() {
             return Err(not_proven_error(format!(
                 "{} does not show the plugin's header on {url}",
                 node.id
@@ -135,6 +138,16 @@ async fn enable_on_route(plan: &Plan, http: &reqwest::Client) -> Outcome {
         eprintln!("✔ {} answers with the plugin's header", node.id);
     }
     Ok(())
+}
+
+async fn wait_for_sample_header(http: &reqwest::Client, url: &str) {
+    loop {
+        let response = http.get(url).send().await;
+        if response.is_ok_and(|response| response.headers().contains_key("x-hello")) {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn run_kctl(plan: &Plan, args: &[&str]) -> Outcome {

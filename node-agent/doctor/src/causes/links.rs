@@ -20,14 +20,8 @@ pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {
         return true;
     }
 
-    // `CONF_KEY_TWICE` has a subject only if the repeated key is not the list of plugins. Such a
-    // key explains only missing files: an overridden `lua_package_path` line hides the plugins that
-    // the finding names.
-    let repeats_other_key = cause.code == Code::CONF_KEY_TWICE && cause.subject.is_some();
-    if repeats_other_key {
-        return MISSING_FILES.contains(&effect.code)
-            && effect.subject.is_some()
-            && mentions_subject(cause, effect);
+    if repeats_key_other_than_plugins(cause) {
+        return is_hidden_by_repeated_key(cause, effect);
     }
 
     is_linked_by_rule(&cause.code, &effect.code)
@@ -35,13 +29,30 @@ pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {
         || is_linked_by_subject(cause, effect)
 }
 
+/// Whether the finding is about a key that kong.conf sets twice, other than `plugins`.
+fn repeats_key_other_than_plugins(finding: &Finding) -> bool {
+    // The finding about a repeated `plugins` has no subject.
+    finding.code == Code::CONF_KEY_TWICE && finding.subject.is_some()
+}
+
+/// A second `lua_package_path` line overrides the first, so Kong misses the plugins on the first
+/// path. `cause` lists those plugins. Returns whether `effect` says that one of them is missing.
+fn is_hidden_by_repeated_key(cause: &Finding, effect: &Finding) -> bool {
+    let names_missing_plugin = MISSING_FILES.contains(&effect.code) && effect.subject.is_some();
+    names_missing_plugin && mentions_subject(cause, effect)
+}
+
+/// Kong cuts a value off at a `#`, which may be part of a password. The doctor offers a repair for
+/// a cut value only if it is a `pg_` setting and the database has rejected the login.
+fn has_broken_database_login(cut_value: &Finding) -> bool {
+    cut_value.repair.is_some()
+}
+
 /// Whether `cause` is a wrong value in kong.conf, and the error in `effect` points to that value.
 fn is_linked_by_error_text(cause: &Finding, effect: &Finding) -> bool {
     let is_load_error = LOAD_ERRORS.contains(&effect.code);
     match (&cause.code, &effect.code) {
-        // Kong has cut a value off at a `#`. That finding has a repair only if it is about a `pg_`
-        // setting and the database has rejected the login.
-        (Code::CONF_VALUE_CUT, Code::DATABASE_UNREACHABLE) => cause.repair.is_some(),
+        (Code::CONF_VALUE_CUT, Code::DATABASE_UNREACHABLE) => has_broken_database_login(cause),
         (Code::CONF_VALUE_CUT, Code::CONF_REFUSED | Code::NGINX_DIRECTIVE_INVALID) => {
             let key = cause.subject.as_deref().unwrap_or_default();
             kong_error_contains(effect, key)
@@ -83,7 +94,8 @@ fn is_linked_by_subject(cause: &Finding, effect: &Finding) -> bool {
             GENERAL_SYMPTOMS.contains(&effect.code)
                 || (is_load_error && cause.subject == effect.subject)
         }
-        // If the failed `init_worker` names a plugin, that plugin is at fault instead.
+        // A plugin that is configured but not enabled makes Kong's `init_worker` fail. But if that
+        // failure names a plugin, the named one is at fault instead.
         Code::IN_USE_NOT_ENABLED => {
             effect.code == Code::INIT_WORKER_FAILED && effect.subject.is_none()
         }

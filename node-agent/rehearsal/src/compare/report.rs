@@ -1,5 +1,8 @@
-//! Condenses the findings of a comparison into a report of a few lines. Equal differences share a
-//! line. So do *gaps*, the requests that were not rehearsed, if they have the same reason.
+//! Condenses the findings of a rehearsal into a report of a few lines.
+//!
+//! A *rehearsal* sends the same requests to the former and the new release of a plugin. A *finding*
+//! is one change in behaviour at one *place*, such as `route pay`. Equal changes share a line. So
+//! do *gaps*, the requests that were not rehearsed, if they have the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +12,8 @@ use kctl_shared::rehearsal::{Difference, Gap, RehearsalReport};
 use super::findings::{Finding, Findings};
 use crate::plan::Plan;
 
-/// A failure gets a line for each of so many routes. Other changes get one line.
-const MAX_ROUTES_OF_FAILURE: usize = 3;
+/// The same failure is listed for up to this many places. Any other change is listed only once.
+const MAX_LINES_PER_FAILURE: usize = 3;
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
 
@@ -25,6 +28,7 @@ pub(super) fn condense(findings: Findings, plan: &Plan, plugin: &PluginName) -> 
     differences.truncate(RehearsalReport::MAX_DIFFERENCES);
 
     let mut gaps = merge_gaps(findings.gaps.into_values());
+    // Add the gaps that were already known when the rehearsal was planned.
     gaps.extend(coverage.gaps);
     gaps.truncate(RehearsalReport::MAX_GAPS);
     RehearsalReport {
@@ -48,7 +52,7 @@ fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32
     let samples_with_gaps: BTreeSet<_> = findings
         .gaps
         .keys()
-        .filter_map(|position| plan.requests[*position].sample())
+        .filter_map(|request_index| plan.requests[*request_index].sample())
         .collect();
     samples
         .difference(&samples_with_gaps)
@@ -58,6 +62,7 @@ fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32
 
 /// Returns the lines for all findings, the most severe first.
 fn merge_differences(mut findings: Vec<Finding>) -> Vec<Difference> {
+    // Changes sort by severity, and equal ones become neighbours.
     findings.sort_by(|one, other| one.change.cmp(&other.change));
     findings
         .chunk_by(|one, other| one.change == other.change)
@@ -81,7 +86,7 @@ fn merge_equal_changes(findings: &[Finding]) -> Vec<Difference> {
 
 fn gets_own_line(finding: &Finding, earlier_lines: &[Difference]) -> bool {
     let max_lines = if finding.change.is_failure() {
-        MAX_ROUTES_OF_FAILURE
+        MAX_LINES_PER_FAILURE
     } else {
         1
     };

@@ -28,7 +28,7 @@ use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
 
-/// The value of [`Answer::digest`] that says nothing about Kong's state.
+/// [`Answer::digest`] is a hash of Kong's configurations. This module does not compute it.
 const UNKNOWN_DIGEST: u64 = 0;
 
 impl Question {
@@ -141,6 +141,7 @@ impl Question {
             let is_replaced = requested_ids.contains(id)
                 || requested_scopes
                     .contains(&(entry.name.as_str(), index.resolve_ids(&entry.scope)));
+            // A request with `prune` drops every stored entry that has all the given tags.
             let is_pruned = request
                 .prune
                 .as_ref()
@@ -160,13 +161,17 @@ impl Question {
             .iter()
             .filter_map(|entry| entry.id.as_deref())
             .collect();
-        comparison.changes.retain(|change| match change.entry {
+        comparison.changes.retain(|change| {
+            let Some(entry_number) = change.entry else {
+                // Only a deletion has no entry. It is requested unless the set still has that id.
+                return !remaining_ids.contains(change.id.as_str());
+            };
             // decK drops kctl's tag when it rewrites an entity. kctl still knows the entity by its
             // id, so that alone needs no change.
-            Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
-            Some(number) => number < requested_count,
-            // A deletion has no entry. It is requested unless the set still has that id.
-            None => !remaining_ids.contains(change.id.as_str()),
+            let has_only_lost_tag =
+                change.only_adds_tag() && self.stored.owned.contains(&change.id);
+            let is_requested = entry_number < requested_count;
+            is_requested && !has_only_lost_tag
         });
 
         let changed_count = comparison
@@ -278,6 +283,9 @@ fn forget_orphans(
         .map(|(number, _)| &entries[*number].id)
         .collect();
     // If the entity is still there, its object exists too, and kctl merely may not read it.
-    let live_ids: BTreeSet<_> = kong.rows.iter().map(|row| Some(&row.id)).collect();
-    set.forget(|entry| orphan_ids.contains(&entry.id) && !live_ids.contains(&entry.id.as_ref()));
+    let live_ids: BTreeSet<_> = kong.rows.iter().map(|row| &row.id).collect();
+    set.forget(|entry| {
+        let is_in_kong = entry.id.as_ref().is_some_and(|id| live_ids.contains(id));
+        orphan_ids.contains(&entry.id) && !is_in_kong
+    });
 }

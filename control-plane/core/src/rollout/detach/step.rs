@@ -48,8 +48,9 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         ));
     }
 
-    // Wait for a scan for the applier's current task. An older scan may have missed entities.
+    // An earlier part of the round assigns the applier. Without one, there is nothing to plan.
     let applier = operation.applier.as_ref()?.node.clone();
+    // Wait for a scan for the applier's current task. An older scan may have missed entities.
     let Some((scan, agent_report)) = applier_report(round) else {
         return wait_for_scan(round, &applier);
     };
@@ -165,6 +166,7 @@ fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
     } else {
         "remove it there; kctl then continues"
     };
+    // If the configuration is posted from Kubernetes, the agent names the objects to delete there.
     let advice = round
         .current_report(node)
         .and_then(|report| report.status.kong.posted.as_ref()?.advice.get(plugin))
@@ -217,11 +219,11 @@ fn plan_recording(
 fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
     let operation = round.operation;
 
-    let propagation_ms = deletion_delay_ms(round);
-    if round.now.since(empty_since) < propagation_ms {
+    let lag_ms = max_replica_lag_ms(round);
+    if round.now.since(empty_since) < lag_ms {
         let message = format!(
             "up to {} s until no worker uses the deleted configurations any more",
-            propagation_ms.div_ceil(1000)
+            lag_ms.div_ceil(1000)
         );
         return round.wait(WaitingOn {
             node: None,
@@ -231,6 +233,7 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         });
     }
 
+    // Watch how the traffic fares without the configurations.
     if let Some(waiting) = traffic::removal::check_watch_after_detach(round, empty_since) {
         return round.wait(waiting);
     }
@@ -247,6 +250,11 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         let failed_node = None;
         return Some(round.pause_command(cause, failed_node));
     }
+    Some(end_step_command(round, summarize_deletion(round)))
+}
+
+fn summarize_deletion(round: &PlanningRound<'_>) -> String {
+    let operation = round.operation;
     // Entries of declarative files are not recorded, so their number is unknown here.
     let deleted = match operation.entities.len() {
         0 if round.state.has_configs_in_files(&operation.group) => {
@@ -254,8 +262,7 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         }
         count => format!("{count} deleted"),
     };
-    let summary = format!("{deleted}, 0 references left (checked twice)");
-    Some(end_step_command(round, summary))
+    format!("{deleted}, 0 references left (checked twice)")
 }
 
 /// The command that ends the detach step.
@@ -265,9 +272,9 @@ fn end_step_command(round: &PlanningRound<'_>, summary: String) -> Command {
     round.advance_command(summary, traffic_summary, required_scan)
 }
 
-/// For how long the slowest node of the group may still use the deleted entities, because its
-/// workers only poll the database. Zero if the removal has deleted none.
-fn deletion_delay_ms(round: &PlanningRound<'_>) -> u64 {
+/// For how long a read replica of Kong's database may still show the deleted entities, even to a
+/// reloaded Kong. Zero without a replica, or if the removal has deleted nothing.
+fn max_replica_lag_ms(round: &PlanningRound<'_>) -> u64 {
     if round.operation.entities.is_empty() {
         return 0;
     }

@@ -20,6 +20,7 @@ impl Recorder {
         let is_reload = self.workers.update(&sample, now);
         let is_first_sample = self.draft.timeline.slices.is_empty();
         self.routes.advance(now);
+        // The first sample also has the `history`: what Kong logged before the agent's start.
         if let Some(history) = &sample.history {
             self.record_log_history(history, now);
         }
@@ -29,14 +30,14 @@ impl Recorder {
             self.activity.record(now);
             self.routes.note_request(now);
         }
-        if sample.is_counted {
+        let can_count_requests = sample.is_counted;
+        if can_count_requests {
             self.count_watched_requests(counts.requests);
         }
         counts.lua_errors += self.record_errors(&sample, now);
         counts.crashes += self.record_crashes(&sample);
 
-        let is_first_crash =
-            counts.crashes > 0 && self.draft.timeline.ending_at(now).last(QUIET_MS).crashes == 0;
+        let is_first_crash = counts.crashes > 0 && !self.has_recent_crash(now);
         if is_first_sample || is_reload || is_first_crash {
             self.is_report_urgent = true;
         }
@@ -57,9 +58,14 @@ impl Recorder {
         self.note_kong_setup(sample);
     }
 
+    fn has_recent_crash(&self, now: Timestamp) -> bool {
+        let recent_counts = self.draft.timeline.ending_at(now).last(QUIET_MS);
+        recent_counts.crashes > 0
+    }
+
     fn push_slice(&mut self, mut slice: Slice, now: Timestamp) {
         if self.lacks_database {
-            // `mark_as_outage` takes the length of the outage from that of the slice.
+            // Kong's database is down. The outage covers the whole slice, so set its length first.
             slice.counts.ms = now.since(self.draft.timeline.until);
             mark_as_outage(&mut slice);
         }
@@ -98,12 +104,12 @@ impl Recorder {
         for exit in &sample.exits {
             count += 1;
             self.errors.record_exit(exit, Some(now));
-            if let Some(active) = self.watches.get_mut(&exit.plugin) {
-                active.errors.record_exit(exit, COUNT_ONLY);
+            if let Some(watch) = self.watches.get_mut(&exit.plugin) {
+                watch.errors.record_exit(exit, COUNT_ONLY);
             }
         }
         for line in &sample.logged {
-            // These lines are tallied, but do not count for the timeline.
+            // Lines that plugins log themselves are tallied, but do not count for the timeline.
             if self.workers.is_serving(line.pid) {
                 let release = self.workers.current_releases.get(&line.plugin).copied();
                 self.logged.record(line, release, Some(now));
@@ -127,6 +133,7 @@ impl Recorder {
     /// Tallies an uncaught error, and returns whether it counts for the timeline. An error of a
     /// replaced worker does not: it only adds to the count of its release.
     pub(super) fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
+        // Plugins throw errors while Kong's database is down, which is no fault of their release.
         if self.lacks_database {
             return false;
         }
@@ -140,10 +147,10 @@ impl Recorder {
         }
 
         self.errors.record(error, release, Some(at));
-        for (plugin, active) in &mut self.watches {
+        for (plugin, watch) in &mut self.watches {
             // An error that names no plugin counts for every watch.
             if error.plugin.is_empty() || plugin.as_str() == error.plugin {
-                active.errors.record(error, release, COUNT_ONLY);
+                watch.errors.record(error, release, COUNT_ONLY);
             }
         }
         true

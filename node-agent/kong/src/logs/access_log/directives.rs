@@ -4,7 +4,13 @@
 //! the one around it only if it has no `access_log` of its own. `off` cancels its whole level.
 //!
 //! nginx's configuration comes as a flat list of directives. The *head* of a block is followed by
-//! its *body*, and each directive's `context` names the blocks around it.
+//! its *body*, and each directive's `context` names the blocks around it:
+//!
+//! ```text
+//! http {                  context: []
+//!   server {              context: [http]
+//!     access_log a.log;   context: [http, server]
+//! ```
 
 use crate::conf::nginx_conf::{self, Directive};
 
@@ -15,15 +21,15 @@ pub const API_SERVERS: [&str; 3] = ["kong_admin", "kong_status", "kong_gui"];
 const PROXY_SERVER: &str = "kong";
 
 /// The `access_log` directives in effect at one place.
-pub(super) type Level<'a> = Vec<&'a Directive>;
+pub(super) type Logs<'a> = Vec<&'a Directive>;
 
 /// The logs of all HTTP servers.
 #[derive(Debug, Default)]
 pub(super) struct Servers<'a> {
-    /// Those of each location that proxies. The first one has the ordinary requests.
-    pub proxy: Vec<Level<'a>>,
-    /// Those of the other servers, such as the Admin API.
-    pub others: Level<'a>,
+    /// The logs of each location that proxies. `location /` comes first.
+    pub proxy: Vec<Logs<'a>>,
+    /// The logs of the other servers, such as the Admin API.
+    pub others: Logs<'a>,
     /// The ports of Kong's own APIs.
     pub api_ports: Vec<u16>,
     pub proxy_ports: Vec<u16>,
@@ -36,9 +42,9 @@ impl<'a> Servers<'a> {
         let Some((_, http)) = blocks(directives, "http").next() else {
             return servers;
         };
-        let http_logs = inherit(http, &default.iter().collect());
+        let http_logs = logs_in_effect(http, &default.iter().collect());
         for (_, server) in blocks(http, "server") {
-            servers.add_logs(server, inherit(server, &http_logs));
+            servers.add_logs(server, logs_in_effect(server, &http_logs));
             servers.add_ports(server);
         }
         servers
@@ -56,7 +62,7 @@ impl<'a> Servers<'a> {
             .all(|logs| !is_off(logs) && logs.iter().any(|other| other.args == log.args))
     }
 
-    fn add_logs(&mut self, server: &'a [Directive], logs: Level<'a>) {
+    fn add_logs(&mut self, server: &'a [Directive], logs: Logs<'a>) {
         match Role::of(server) {
             Role::Proxy => self.add_proxy(server, &logs),
             Role::ProxyWithUnknownLogs => {}
@@ -75,23 +81,24 @@ impl<'a> Servers<'a> {
 
     /// Adds the logs of `location /`, and then of each location that passes requests to an
     /// upstream.
-    fn add_proxy(&mut self, server: &'a [Directive], logs: &Level<'a>) {
+    fn add_proxy(&mut self, server: &'a [Directive], logs: &Logs<'a>) {
         let root = blocks(server, "location")
             .find(|(head, _)| head.args == ["/"] || head.args == ["^~", "/"]);
-        // Without a `location /`, the server's own logs apply.
-        self.proxy
-            .push(inherit(root.map_or(&[], |(_, body)| body), logs));
+        self.proxy.push(match root {
+            Some((_, body)) => logs_in_effect(body, logs),
+            None => logs.clone(),
+        });
         for (_, location) in blocks(server, "location") {
             let mut targets = location.iter().map(Directive::first);
             if targets.any(|target| target.contains("://kong_upstream")) {
-                self.proxy.push(inherit(location, logs));
+                self.proxy.push(logs_in_effect(location, logs));
             }
         }
     }
 }
 
-pub(super) fn is_off(level: &[&Directive]) -> bool {
-    level.iter().any(|log| log.first() == "off")
+pub(super) fn is_off(logs: &[&Directive]) -> bool {
+    logs.iter().any(|log| log.first() == "off")
 }
 
 /// The directives that the values of settings such as `proxy_access_log` stand for.
@@ -150,8 +157,8 @@ fn list_ports(server: &[Directive]) -> impl Iterator<Item = u16> {
 }
 
 /// The logs in effect in a block: its own, or else those of the `outer` level.
-fn inherit<'a>(body: &'a [Directive], outer: &Level<'a>) -> Level<'a> {
-    let own: Level<'a> = children(body, "access_log").map(|(_, log)| log).collect();
+fn logs_in_effect<'a>(body: &'a [Directive], outer: &Logs<'a>) -> Logs<'a> {
+    let own: Logs<'a> = children(body, "access_log").map(|(_, log)| log).collect();
     if own.is_empty() { outer.clone() } else { own }
 }
 
@@ -171,9 +178,7 @@ fn blocks<'a>(
     children(body, name).map(|(index, head)| {
         let following = &body[index + 1..];
         let is_inside = |directive: &&Directive| directive.context.len() > head.context.len();
-        (
-            head,
-            &following[..following.iter().take_while(is_inside).count()],
-        )
+        let body_len = following.iter().take_while(is_inside).count();
+        (head, &following[..body_len])
     })
 }

@@ -24,9 +24,12 @@ pub(super) fn report_healed_drift(
     task: &ConfigTask,
     set: &ConfigSet,
 ) {
-    let healed = diff.due.iter().filter(|change| {
-        let is_part_of_revision = task.write && set.changed.contains(&change.id);
-        !is_part_of_revision && !diff.refused.contains_key(&change.id)
+    let attempted_writes = &diff.due;
+    let is_writing_revision = task.write;
+    let healed = attempted_writes.iter().filter(|change| {
+        let is_part_of_revision = is_writing_revision && set.changed.contains(&change.id);
+        let is_accepted = !diff.refused.contains_key(&change.id);
+        is_accepted && !is_part_of_revision
     });
     let what: Vec<String> = healed
         .take(MAX_DESCRIPTIONS)
@@ -40,7 +43,8 @@ pub(super) fn report_healed_drift(
     }
 }
 
-/// Reports how Kong differed at the start of the round, and what it has refused.
+/// Reports how Kong differed at the start of the round, and what it has refused. A *conflict*
+/// is a sentence about a configuration that Kong cannot have as the set describes it.
 pub(super) fn report_differences(
     report: &mut ConfigReport,
     diff: RoundDiff,
@@ -59,6 +63,7 @@ pub(super) fn report_differences(
         .iter()
         .filter(|change| !refused.contains_key(&change.id))
         .map(|change| describe(change, Tense::Present));
+    // All differences are counted above, but only the first few are described.
     report.first = conflicts
         .into_iter()
         .chain(differences)
@@ -67,12 +72,13 @@ pub(super) fn report_differences(
 
     report.lacking = find_lacking_configs(&refused, task, set, spec);
     report.refused = refused;
+    // Tell the leader which plugins this comparison has left out.
     report.except.clone_from(&task.except);
     report.scans += 1;
 }
 
-/// Finds the configurations that an operation, such as an upgrade, will end without, because Kong
-/// has just refused them. Maps the id of each to its plugin.
+/// Finds the configurations that Kong has just refused while an operation on their plugin, such as
+/// an upgrade, is about to end. Kong will lack them afterwards. Maps the id of each to its plugin.
 fn find_lacking_configs(
     refused: &BTreeMap<String, Failure>,
     task: &ConfigTask,

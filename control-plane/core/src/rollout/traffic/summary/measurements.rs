@@ -89,14 +89,14 @@ fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
 }
 
 fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
-    let since = node.traffic.history.since(node.changed_at);
-    if since.requests == 0 {
+    let since_change = node.traffic.history.since(node.changed_at);
+    if since_change.requests == 0 {
         return Vec::new();
     }
     let baseline = change::measure_baseline(node.traffic.history, node.changed_at);
 
     let mut gaps = Vec::new();
-    if since.outage_ms > 0 {
+    if since_change.outage_ms > 0 {
         gaps.push(Gap {
             effect: "some requests not checked",
             cause: "the database was unreachable",
@@ -108,7 +108,7 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
             cause: explain_missing_statuses(node.traffic.report),
         });
     }
-    if !can_estimate_latency(since, baseline) && !has_logged_times(node) {
+    if !can_estimate_latency(since_change, baseline) && !has_logged_times(node) {
         gaps.push(Gap {
             effect: "time not measured",
             cause: "no Status or Admin API",
@@ -133,17 +133,20 @@ fn explain_missing_statuses(report: &TrafficReport) -> &str {
 
 /// Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
 /// those polls had to wait.
-fn can_estimate_latency(since: Counts, baseline: Counts) -> bool {
-    since.readings > 0 || since.waited_ms > 0 || baseline.readings > 0
+fn can_estimate_latency(since_change: Counts, baseline: Counts) -> bool {
+    since_change.readings > 0 || since_change.waited_ms > 0 || baseline.readings > 0
 }
 
 /// Whether the access log has the duration of any request since the change.
 fn has_logged_times(node: &JudgedNode<'_>) -> bool {
-    node.routes
-        .is_some_and(|routes| routes.all.since(routes.node_time(node.changed_at)).timed > 0)
+    node.routes.is_some_and(|routes| {
+        let changed_at_by_node_clock = routes.node_time(node.changed_at);
+        let answers_with_duration = routes.all.since(changed_at_by_node_clock).timed;
+        answers_with_duration > 0
+    })
 }
 
-/// Names the nodes that have statuses but no routes for them, with the cause on the first one.
+/// Names the nodes that cannot tell which route each answer belongs to, with the first one's cause.
 pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String> {
     let blind_nodes: Vec<_> = nodes
         .iter()

@@ -1,7 +1,8 @@
 //! The kinds of answers whose share must not rise drastically on a route.
 //!
 //! Times come as a histogram: `slower[n]` counts the answers that took at least
-//! `TIME_BOUNDS_MS[n]`, of the `timed` answers whose time is known.
+//! `TIME_BOUNDS_MS[n]`, of the `timed` answers whose time is known. The bounds double: 50 ms,
+//! 100 ms, 200 ms and so on.
 
 use kctl_shared::evidence::format_latency;
 use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
@@ -20,7 +21,7 @@ pub(super) enum Symptom {
     ServerErrors,
     /// 4xx.
     Rejections,
-    /// Any answer but 401 or 403.
+    /// Any answer but 401 or 403. A rise means that a route admits requests that it used to deny.
     Admissions,
     Slow {
         /// The index in [`TIME_BOUNDS_MS`] from which an answer counts as slow.
@@ -36,15 +37,8 @@ impl Symptom {
     pub fn find_slowness(past: RouteCounts, since: RouteCounts) -> Option<Self> {
         let usual_ms = find_usual_time_ms(past)?;
         let limit_ms = find_slow_limit_ms(usual_ms as f64) as u64;
-        let new_ms = since.mean_time_ms().filter(|ms| *ms >= limit_ms)?;
-
-        // Count an answer as slow from the first bound at or above the limit. If the new mean is
-        // below that bound, the count would miss the rise, so take the last bound that it reaches.
-        let above_limit = TIME_BOUNDS_MS.partition_point(|bound| u64::from(*bound) < limit_ms);
-        let reached = TIME_BOUNDS_MS
-            .iter()
-            .rposition(|bound| u64::from(*bound) <= new_ms)?;
-        let bound = above_limit.min(reached);
+        let new_mean_ms = since.mean_time_ms().filter(|ms| *ms >= limit_ms)?;
+        let bound = choose_slow_bound(limit_ms, new_mean_ms)?;
         Some(Self::Slow { bound, limit_ms })
     }
 
@@ -92,7 +86,8 @@ impl Symptom {
         )
     }
 
-    /// For slowness, takes the highest bound that all slow answers in `counts` reach.
+    /// For slowness, takes the highest bound that all slow answers in `counts` reach. The message
+    /// then says "slower than 800 ms" rather than "slower than 200 ms".
     fn raise_time_bound(self, counts: RouteCounts) -> Self {
         let Self::Slow { bound, limit_ms } = self else {
             return self;
@@ -116,6 +111,16 @@ impl Symptom {
             _ => share,
         }
     }
+}
+
+/// Rounds `limit_ms` to a bound of the histogram, and returns its index. A limit of 300 ms usually
+/// becomes 400 ms. If the new mean is only 350 ms, that would miss the rise, so it becomes 200 ms.
+fn choose_slow_bound(limit_ms: u64, new_mean_ms: u64) -> Option<usize> {
+    let limit_rounded_up = TIME_BOUNDS_MS.partition_point(|ms| u64::from(*ms) < limit_ms);
+    let mean_rounded_down = TIME_BOUNDS_MS
+        .iter()
+        .rposition(|ms| u64::from(*ms) <= new_mean_ms)?;
+    Some(limit_rounded_up.min(mean_rounded_down))
 }
 
 /// The mean time of the answers, but at most the bound below which nine in ten stay. A few long

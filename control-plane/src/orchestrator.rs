@@ -39,7 +39,7 @@ const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub async fn run(
     consensus: Consensus,
     inventory: Arc<Inventory>,
-    report: watch::Sender<Arc<WaitingReport>>,
+    wait_reasons: watch::Sender<Arc<WaitingReport>>,
 ) {
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
@@ -60,12 +60,12 @@ pub async fn run(
             })
         };
         tokio::select! {
-            () = lead(&consensus, &inventory, &report, plan) => {}
+            () = lead(&consensus, &inventory, &wait_reasons, plan) => {}
             () = consensus.wait_until_deposed() => {
                 tracing::info!("this member is no longer the leader");
             }
         }
-        report.send_replace(Arc::default());
+        wait_reasons.send_replace(Arc::default());
     }
 }
 
@@ -75,11 +75,11 @@ pub async fn run(
 async fn lead(
     consensus: &Consensus,
     inventory: &Inventory,
-    report: &watch::Sender<Arc<WaitingReport>>,
+    wait_reasons: &watch::Sender<Arc<WaitingReport>>,
     mut next_plan: impl FnMut() -> Plan,
 ) {
     let mut applied = consensus.watch_applied();
-    let mut reports_changed = inventory.watch();
+    let mut agent_reports = inventory.watch();
     let mut pruned_at = Instant::now();
     let mut rejected_rounds: u32 = 0;
     loop {
@@ -88,28 +88,27 @@ async fn lead(
             pruned_at = Instant::now();
         }
         applied.mark_unchanged();
-        reports_changed.mark_unchanged();
+        agent_reports.mark_unchanged();
 
         let round_start = Instant::now();
         let plan = next_plan();
-        publish_report(report, plan.report);
+        publish_wait_reasons(wait_reasons, plan.report);
 
         let planning_time = round_start.elapsed();
-        if plan.commands.is_empty() {
-            rejected_rounds = 0;
-        } else {
-            match commit_and_pause(consensus, plan.commands, &mut rejected_rounds, round_start)
-                .await
-            {
-                Ok(()) => continue,
-                Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
+        let result = commit_and_pause(consensus, plan.commands, rejected_rounds, round_start).await;
+        match result {
+            Ok(Round::Committed { rejected_in_a_row }) => {
+                rejected_rounds = rejected_in_a_row;
+                continue;
             }
+            Ok(Round::NothingToDo) => rejected_rounds = 0,
+            Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
         }
 
         // Nothing was committed, so wait until the inputs of the plan may have changed.
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
-            changed = reports_changed.changed() => if changed.is_err() { return },
+            changed = agent_reports.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(TICK) => {}
         }
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
@@ -118,26 +117,34 @@ async fn lead(
     }
 }
 
-/// Commits the commands of one round, updates `rejected_rounds`, and waits until the next round may
-/// begin.
+enum Round {
+    NothingToDo,
+    /// The commands are in the log, whether the state machine has accepted them or not.
+    Committed { rejected_in_a_row: u32 },
+}
+
+/// Commits the commands of one round, if it has any, and waits until the next round may begin.
 async fn commit_and_pause(
     consensus: &Consensus,
     commands: Vec<Command>,
-    rejected_rounds: &mut u32,
+    rejected_before: u32,
     round_start: Instant,
-) -> Result<(), ProposeError> {
+) -> Result<Round, ProposeError> {
+    if commands.is_empty() {
+        return Ok(Round::NothingToDo);
+    }
     let has_node_results = commands.iter().any(records_node_results);
     let outcomes = consensus.propose(commands).await?;
-    *rejected_rounds = count_rejected_rounds(*rejected_rounds, &outcomes);
-    log_outcomes(outcomes, *rejected_rounds);
+    let rejected_in_a_row = count_rejected_rounds(rejected_before, &outcomes);
+    log_outcomes(outcomes, rejected_in_a_row);
 
-    back_off_after_rejections(*rejected_rounds).await;
+    back_off_after_rejections(rejected_in_a_row).await;
     if has_node_results {
         // Thousands of agents may finish at the same moment. The pause lets the next round handle
         // many of their reports at once.
         tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
     }
-    Ok(())
+    Ok(Round::Committed { rejected_in_a_row })
 }
 
 /// Whether the command records that nodes have passed or failed their step.
@@ -162,7 +169,7 @@ async fn back_off_after_rejections(rejected_rounds: u32) {
     }
 }
 
-fn publish_report(sender: &watch::Sender<Arc<WaitingReport>>, report: WaitingReport) {
+fn publish_wait_reasons(sender: &watch::Sender<Arc<WaitingReport>>, report: WaitingReport) {
     sender.send_if_modified(|old| {
         let changed = **old != report;
         if changed {

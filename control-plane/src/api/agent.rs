@@ -163,8 +163,8 @@ impl AgentStream {
         async { self.outgoing.send(message).await.map_err(|_| SessionEnded) }
     }
 
-    /// Tells the agent to connect elsewhere. Names no leader if this member still takes itself for
-    /// the leader.
+    /// Tells the agent to connect elsewhere. A member without a quorum may still take itself
+    /// for the leader. It then names no leader, so that it does not send the agent back to itself.
     async fn redirect_to_leader(&self) {
         let leader = if self.api.publisher.is_leader() {
             String::new()
@@ -265,7 +265,7 @@ impl AgentStream {
         // Makes the first round of the loop send everything.
         updates.mark_changed();
         let mut last_sent = LastSent::default();
-        let mut level = None;
+        let mut agent_level = None;
         // Created outside the loop: each new wait takes a lock that all sessions share.
         let mut shutdown = pin!(self.api.shutdown.cancelled());
         let mut deposed = pin!(consensus.wait_until_deposed());
@@ -273,9 +273,9 @@ impl AgentStream {
         loop {
             // The feature level of an old agent may only become known during the session. Then go
             // through the updates again, because the level decides which ones the agent gets.
-            if level.is_none() {
-                level = inventory.with_fleet(|fleet| fleet.level(&node));
-                if level.is_some() {
+            if agent_level.is_none() {
+                agent_level = inventory.with_fleet(|fleet| fleet.level(&node));
+                if agent_level.is_some() {
                     updates.mark_changed();
                 }
             }
@@ -292,11 +292,13 @@ impl AgentStream {
                 changed = updates.changed() => {
                     changed.map_err(|_| SessionEnded)?;
                     let latest = updates.borrow_and_update().clone();
-                    Box::pin(self.send_changed_trust(level, &latest.trusted, &mut last_sent))
+                    // First the certificate authorities, then the members and the spec.
+                    Box::pin(self.send_changed_trust(agent_level, &latest.trusted, &mut last_sent))
                         .await?;
-                    Box::pin(self.send_changes(agent, level, latest.members, &mut last_sent))
+                    Box::pin(self.send_changes(agent, agent_level, latest.members, &mut last_sent))
                         .await?;
                 }
+                // An API handler has a one-time request for the agent, such as to upload a plugin.
                 request = agent.requests.recv() => {
                     let Some(request) = request else { break };
                     // `register` builds the message, and remembers who waits for its answer.

@@ -1,6 +1,8 @@
 //! Previews a removal. Asks an agent of the group which configurations refer to the plugin now.
 //!
 //! If the answer is late, the preview says that the configurations are unknown.
+//!
+//! The question travels over the agent's session, where [`ReferenceQueries`] awaits the answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,8 +39,9 @@ pub(super) struct ReferenceQueries {
 }
 
 impl ReferenceQueries {
-    /// Turns any request for the agent into its message. Only a query for references is answered
-    /// over the session, so only that is remembered.
+    /// Builds the message for a request to the agent. All kinds of request share one queue, so all
+    /// pass through here. Only `References` is remembered: the agent answers the others with gRPC
+    /// calls of its own.
     pub(super) fn register(&mut self, request: AgentRequest) -> ToAgent {
         match request {
             AgentRequest::Collect { plugin, digest } => ToAgent::Collect(pb::Collect {
@@ -95,7 +98,8 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
         .state
         .nodes_of(group)
         .all(|(_, node)| node.facts.datastore.is_empty());
-    // With no node to ask, `All` would succeed with no references, whereas `Any` gives an error.
+    // If no node can be asked, the preview must say "unknown" and not "no references". An empty
+    // `Any` gives the error for that.
     if is_dbless && !nodes.is_empty() {
         NodesToAsk::All(
             nodes
@@ -162,6 +166,7 @@ impl Api {
         for (node, references) in answers {
             preview.references += references.total;
             let free_rows = MAX_LISTED_ENTITIES - preview.entities.len();
+            // An agent counts all references, but sends only the first ones.
             for reference in references.first.into_iter().take(free_rows) {
                 let view =
                     entity_view(&node, &references.declared_in, kctl_writes_files, reference);

@@ -34,17 +34,17 @@ impl Kong {
         let body = body.as_object().unwrap();
         let name = body["name"].as_str().unwrap().to_owned();
         let schema = &self.schemas[&name];
-        let get = |name: &str, default: Value| body.get(name).cloned().unwrap_or(default);
-        let config = schema_field(schema, "config").unwrap().clone();
+        let get = |key: &str, default: Value| body.get(key).cloned().unwrap_or(default);
+        let config_schema = schema_field(schema, "config").unwrap().clone();
 
         let mut row = Map::new();
         row.insert("id".to_owned(), json!(id));
         row.insert("name".to_owned(), json!(name));
-        for name in SCOPE
+        for key in SCOPE
             .into_iter()
             .chain(["instance_name", "tags", "ordering"])
         {
-            row.insert(name.to_owned(), get(name, Value::Null));
+            row.insert(key.to_owned(), get(key, Value::Null));
         }
         row.insert("enabled".to_owned(), get("enabled", json!(true)));
         row.insert(
@@ -57,7 +57,7 @@ impl Kong {
         let given = get("config", json!({}));
         row.insert(
             "config".to_owned(),
-            self.store_record(&config, given.as_object().unwrap())?,
+            self.store_record(&config_schema, given.as_object().unwrap())?,
         );
 
         self.check_unique(id, &row)?;
@@ -90,8 +90,8 @@ impl Kong {
         let rows = self.plugins.values().map(|row| {
             let mut row = row.clone();
             let schema = &self.schemas[row["name"].as_str().unwrap()];
-            let config = schema_field(schema, "config");
-            row["config"] = add_old_names(config.unwrap(), row["config"].as_object().unwrap());
+            let config_schema = schema_field(schema, "config").unwrap();
+            row["config"] = add_old_names(config_schema, row["config"].as_object().unwrap());
             row.insert("created_at".to_owned(), json!(1_795_221_076));
             Value::Object(row)
         });
@@ -101,22 +101,16 @@ impl Kong {
     /// Validates a record and fills in its defaults. Returns what Kong stores.
     fn store_record(
         &mut self,
-        record: &Value,
+        schema: &Value,
         given: &Map<String, Value>,
     ) -> Result<Value, String> {
         let mut data = given.clone();
-        move_old_names(record, &mut data)?;
+        move_old_names(schema, &mut data)?;
 
         let mut stored = Map::new();
-        for (name, field) in named_fields(record, "fields") {
+        for (name, field) in named_fields(schema, "fields") {
             let value = match data.shift_remove(name) {
-                None if field["auto"] == true => {
-                    self.generated_count += 1;
-                    json!(format!("generated-{}", self.generated_count))
-                }
-                None if !field["default"].is_null() => field["default"].clone(),
-                None if field["type"] == "record" && field["required"] == true => json!({}),
-                None => Value::Null,
+                None => self.fill_omitted_field(field),
                 Some(value) => value,
             };
             if value.is_null() && field["required"] == true {
@@ -133,6 +127,19 @@ impl Kong {
             return Err(format!("400: {name} is unknown"));
         }
         Ok(Value::Object(stored))
+    }
+
+    fn fill_omitted_field(&mut self, field: &Value) -> Value {
+        if field["auto"] == true {
+            self.generated_count += 1;
+            json!(format!("generated-{}", self.generated_count))
+        } else if !field["default"].is_null() {
+            field["default"].clone()
+        } else if field["type"] == "record" && field["required"] == true {
+            json!({})
+        } else {
+            Value::Null
+        }
     }
 
     fn store_value(&mut self, field: &Value, value: Value) -> Result<Value, String> {
@@ -173,8 +180,8 @@ impl Kong {
 
 /// Moves values from deprecated names to current ones. In the test schemas, every new path has two
 /// parts, such as `redis.host`.
-fn move_old_names(record: &Value, data: &mut Map<String, Value>) -> Result<(), String> {
-    for (name, alias) in named_fields(record, "shorthand_fields") {
+fn move_old_names(schema: &Value, data: &mut Map<String, Value>) -> Result<(), String> {
+    for (name, alias) in named_fields(schema, "shorthand_fields") {
         let Some(value) = data.shift_remove(name) else {
             continue;
         };
@@ -191,16 +198,16 @@ fn move_old_names(record: &Value, data: &mut Map<String, Value>) -> Result<(), S
 }
 
 /// What Kong returns for a record: also the old names, with the values of the new ones.
-fn add_old_names(record: &Value, stored: &Map<String, Value>) -> Value {
+fn add_old_names(schema: &Value, stored: &Map<String, Value>) -> Value {
     let mut response = stored.clone();
-    for (name, field) in named_fields(record, "fields") {
-        if let (Some(Value::Object(inner)), "record") =
-            (stored.get(name), field["type"].as_str().unwrap())
+    for (name, field) in named_fields(schema, "fields") {
+        if field["type"] == "record"
+            && let Some(Value::Object(inner)) = stored.get(name)
         {
             response[name] = add_old_names(field, inner);
         }
     }
-    for (name, alias) in named_fields(record, "shorthand_fields") {
+    for (name, alias) in named_fields(schema, "shorthand_fields") {
         response.insert(name.to_owned(), value_at(stored, &replacement_path(alias)));
     }
     Value::Object(response)
@@ -227,11 +234,11 @@ fn schema_field<'a>(schema: &'a Value, name: &str) -> Option<&'a Value> {
 
 /// The names and definitions in a schema's list, which Kong writes as `[{name: definition}, …]`.
 fn named_fields<'a>(
-    record: &'a Value,
-    name: &str,
+    schema: &'a Value,
+    list_key: &str,
 ) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {
-    let list = record
-        .get(name)
+    let list = schema
+        .get(list_key)
         .and_then(Value::as_array)
         .into_iter()
         .flatten();

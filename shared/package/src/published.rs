@@ -47,26 +47,31 @@ impl RockContents {
     /// `NATIVE_NOT_ALLOWED`.
     pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
-        let listing = match rockspec {
-            _ if tree.is_built_rock() => list_built_rock(&tree),
-            Some(file) => list_from_rockspec(&tree, &file.parsed?)?,
-            None => {
-                vault::ensure_no_vault(&tree)?;
-                list_entry_points(&tree)
-            }
+        let listing = if tree.is_built_rock() {
+            list_built_rock(&tree)
+        } else if let Some(file) = rockspec {
+            list_from_rockspec(&tree, &file.parsed?)?
+        } else {
+            vault::ensure_no_vault(&tree)?;
+            list_entry_points(&tree)
         };
 
         let mut modules = Vec::new();
         let mut left_out = Vec::new();
-        for (module, path) in listing {
-            let is_module = path::module_stem(&module).is_some();
-            match tree.nodes.get(&path) {
-                _ if !is_module => left_out.push(module),
-                Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
-                Some(Node::File(Body::OverLimit(size))) => {
-                    return Err(file_too_large(&path, *size));
+        for (installed_path, tree_path) in listing {
+            let is_module = path::module_stem(&installed_path).is_some();
+            if !is_module {
+                left_out.push(installed_path);
+                continue;
+            }
+            match tree.nodes.get(&tree_path) {
+                Some(Node::File(Body::Kept(bytes))) => {
+                    modules.push((installed_path, bytes.clone()));
                 }
-                _ => left_out.push(module),
+                Some(Node::File(Body::OverLimit(size))) => {
+                    return Err(file_too_large(&tree_path, *size));
+                }
+                _ => left_out.push(installed_path),
             }
         }
         Ok(Self { modules, left_out })
@@ -255,10 +260,9 @@ fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
 /// path is empty.
 fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
     let is_directory = |dir: &String| matches!(tree.nodes.get(dir), Some(Node::Directory));
-    if let Some(dir) = spec
-        .source_dir
-        .as_ref()
-        .and_then(|dir| spec.resolve_path("", dir))
+    let tree_root = "";
+    if let Some(named_dir) = &spec.source_dir
+        && let Some(dir) = spec.resolve_path(tree_root, named_dir)
         && is_directory(&dir)
     {
         return dir;
@@ -268,7 +272,7 @@ fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
     entries.retain(|entry| !path::is_hidden(entry));
     match entries[..] {
         [only] if is_directory(only) => only.clone(),
-        _ => String::new(),
+        _ => tree_root.to_owned(),
     }
 }
 

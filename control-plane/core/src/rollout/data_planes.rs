@@ -20,18 +20,17 @@ pub(crate) struct LaggingPlane<'a> {
     pub message: String,
 }
 
-/// Until when a late data plane counts.
+/// When a change stops waiting for a data plane that is disconnected from its control plane.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitUntil {
-    /// As long as it serves requests.
+    /// When its Kong no longer runs.
     Stopped,
-    /// As long as its node belongs to the cluster: a Kong that is started again loads its last
-    /// configuration first.
+    /// Only when its node has left the cluster, because a stopped Kong would start again with the
+    /// former configuration.
     Gone,
 }
 
-/// The first data plane to wait for. One that is not connected to its control plane counts only if
-/// an agent runs beside it: the others cannot be told from machines that no longer exist.
+/// The first data plane to wait for.
 pub(crate) fn find_lagging<'a>(
     state: &'a ClusterState,
     fleet: &'a Fleet,
@@ -39,25 +38,25 @@ pub(crate) fn find_lagging<'a>(
     late: &[LatePlane],
     until: WaitUntil,
 ) -> Option<LaggingPlane<'a>> {
-    late.iter().find_map(|plane| {
+    for plane in late {
         let node = find_node(state, fleet, plane);
         let name = node.map_or_else(|| plane.name.clone(), ToString::to_string);
         if plane.connected {
-            return Some(LaggingPlane {
-                node,
-                message: describe_outdated(&name),
-            });
+            let message = describe_outdated(&name);
+            return Some(LaggingPlane { node, message });
         }
-        // Without an agent, a disconnected data plane may no longer exist.
-        let node = node?;
-        if until == WaitUntil::Stopped && !fleet.is_kong_running(node, now) {
-            return None;
+        let must_wait = match (node, until) {
+            // Without an agent, it cannot be told from a machine that no longer exists.
+            (None, _) => false,
+            (Some(node), WaitUntil::Stopped) => fleet.is_kong_running(node, now),
+            (Some(_), WaitUntil::Gone) => true,
+        };
+        if must_wait {
+            let message = describe_disconnected(&name);
+            return Some(LaggingPlane { node, message });
         }
-        Some(LaggingPlane {
-            node: Some(node),
-            message: describe_disconnected(&name),
-        })
-    })
+    }
+    None
 }
 
 /// Finds the node whose Kong is this data plane.

@@ -1,5 +1,5 @@
 //! Applies people's interventions in an operation: pause, resume, promote (let a wave pass), retry,
-//! excuse (go on without a node) and abort. Each leaves a *note* in the operation's history.
+//! excuse (go on without a node), abort and undo. Each leaves a *note* in the operation's history.
 //!
 //! All are one command, `Intervene`. Its guards are checked here, when it is applied, so the state
 //! cannot change between check and effect. A retry or an abort brings its new steps along, and is
@@ -78,8 +78,8 @@ pub(super) fn intervene(
         Intervention::Abort { from, steps } => {
             events.extend(abort::abort(state, at, id, from, reason, steps)?)
         }
-        // `kctl plugin undo` met an operation that is rolling back already. Only the request id is
-        // recorded, so that a retry of it does not undo the change before this one too.
+        // The operation is rolling back already; otherwise an undo arrives as `Abort`. Recording
+        // the request id below keeps a repeated request from also undoing the previous operation.
         Intervention::Undo => {}
     }
 
@@ -130,7 +130,7 @@ pub(crate) fn has_room_for(
     if operation.interventions.notes.len() < MAX_NOTES {
         return true;
     }
-    // Older members know no exceptions, and all members must come to the same result.
+    // Members of an older kctl lack the exceptions below, and all must apply the log alike.
     if state.feature_level < Level::FIVE {
         return false;
     }
@@ -160,7 +160,7 @@ pub(super) fn pause_by_policy(
     let operation = operation_mut(state, id)?;
     mark_paused(operation, at, cause);
     operation.interventions.notes.push(note);
-    // Containers that have died so far must not stop the operation again after this pause.
+    // Nodes that have vanished so far must not stop the operation again after this pause.
     forget_vanished_nodes(operation);
     Ok(vec![Event::Held {
         operation: id.to_owned(),

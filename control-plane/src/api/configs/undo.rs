@@ -55,9 +55,11 @@ impl Api {
             reason,
             undo_to: Some(target.number),
             dry_run: request.dry_run,
+            // An undo has no preconditions: neither an approved plan, nor an expected revision.
             approved_fingerprint: None,
             base: None,
-            // An undo is never rolled back: that would restore what a person wants to get rid of.
+            // If traffic suffers after an undo, only report that. A rollback would bring back the
+            // configurations that the user wants to get rid of.
             check: TrafficCheck::Report,
         })
     }
@@ -70,7 +72,8 @@ impl Api {
     ) -> Result<exchange::Request, Fault> {
         let mut old_set = self.load_config_set(group, target.set).await?;
         let mut current_set = self.load_config_set(group, Some(target.newest_set)).await?;
-        let old_ids: BTreeSet<_> = old_set
+        // All configurations that kctl managed at the target, including those dropped below.
+        let ids_at_target: BTreeSet<_> = old_set
             .entries
             .iter()
             .filter_map(|entry| entry.id.clone())
@@ -81,12 +84,12 @@ impl Api {
         // An adopted configuration existed in Kong before kctl took it over. If that happened after
         // the target revision, the undo restores its original values instead of deleting it.
         for (id, before_adoption) in current_set.adopted {
-            let is_managed = current_set
+            let is_still_managed = current_set
                 .entries
                 .iter()
                 .any(|entry| entry.id.as_ref() == Some(&id));
-            let was_adopted_after_target = !old_ids.contains(&id);
-            if is_managed && was_adopted_after_target {
+            let was_adopted_after_target = !ids_at_target.contains(&id);
+            if is_still_managed && was_adopted_after_target {
                 old_set.entries.push(before_adoption);
             }
         }
@@ -97,7 +100,8 @@ impl Api {
             .entries
             .retain(|entry| !suspended_plugins.contains(&entry.name));
 
-        // Services, routes and consumers may have been renamed since, so send their ids too.
+        // An entry's *parents* are its service, route and consumer. They may have been renamed
+        // since, so send their ids too.
         let parents = current_set.parents.into_iter().chain(old_set.parents);
         Ok(exchange::Request {
             entries: old_set.entries,

@@ -35,7 +35,7 @@ struct Declaration {
     /// Its name in messages.
     label: String,
     /// As a rockspec writes them, such as `lua-resty-http ~> 0.11`.
-    dependencies: Vec<String>,
+    required_rocks: Vec<String>,
 }
 
 impl FetchedSources {
@@ -44,6 +44,7 @@ impl FetchedSources {
         let loaded = plugin
             .load_options()
             .and_then(|options| plugin.load(&options));
+        // A rockspec that runs a build, such as `make`, cannot be loaded yet. It may have modules.
         let needs_build = loaded
             .as_ref()
             .is_err_and(|error| error.code == Code::ROCKSPEC_BUILD_TYPE);
@@ -53,7 +54,7 @@ impl FetchedSources {
             // The error is ignored here, because packing reports it.
             Err(_) => Declaration {
                 label: plugin.path.display().to_string(),
-                dependencies: Vec::new(),
+                required_rocks: Vec::new(),
             },
         };
 
@@ -61,18 +62,21 @@ impl FetchedSources {
         if reads_own_rockspec && let Some(own) = self.add_command_rock(&plugin.path, input) {
             root = own;
         }
-        for library_path in &plugin.dependencies {
+        let library_paths = &plugin.dependencies;
+        for library_path in library_paths {
             let Some(library) = self.add_command_rock(library_path, input) else {
                 continue;
             };
-            // If the command names the plugin again as a library, the list starts over.
-            if reads_own_rockspec && *library_path == plugin.path {
-                root.dependencies.clear();
+            let is_plugin_named_twice = reads_own_rockspec && *library_path == plugin.path;
+            if is_plugin_named_twice {
+                // Appending would list the plugin's own requirements twice.
+                root.required_rocks = library.required_rocks;
+            } else {
+                root.required_rocks.extend(library.required_rocks);
             }
-            root.dependencies.extend(library.dependencies);
         }
 
-        let mut requirements = input.parse_or_record_error(&root.label, &root.dependencies);
+        let mut requirements = input.parse_or_record_error(&root.label, &root.required_rocks);
         requirements.extend(self.list_named_libraries(plugin));
         input.roots.push(Root {
             label: root.label,
@@ -110,11 +114,12 @@ impl FetchedSources {
         input.command_rocks.push((full_name, provider));
         Some(Declaration {
             label,
-            dependencies: info.dependencies,
+            required_rocks: info.dependencies,
         })
     }
 
-    /// The rocks that the command line names after this plugin, or after one of its files.
+    /// The plugin's libraries that the command line gives by a rock's name instead of a path. The
+    /// `owner` of such a library is the path that it follows there.
     fn list_named_libraries(&self, plugin: &Source) -> Vec<Requirement> {
         let belongs_to_plugin = |path: &Path| {
             path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
@@ -157,7 +162,7 @@ impl SolverInput {
         self.version_by_plugin.insert(name, package.version);
         Declaration {
             label,
-            dependencies: loaded.dependencies,
+            required_rocks: loaded.dependencies,
         }
     }
 }

@@ -42,7 +42,7 @@ impl Kong {
         self.choose_servers_for(wanted, ProcessTree::of(self.prefix()).as_ref())
     }
 
-    /// As [`Self::choose_servers`], for the workers of `tree`.
+    /// As [`Self::choose_servers`], for Kong's processes in `tree`; `None` if Kong is down.
     fn choose_servers_for(
         &self,
         wanted: &WantedPlugins,
@@ -52,8 +52,8 @@ impl Kong {
         wanted
             .go_releases()
             .map(|(plugin, release)| {
-                let default = Server::new(&self.config.lua_dir, plugin, release.digest);
-                choose_server(default, &homes, tree)
+                let fallback = Server::new(&self.config.lua_dir, plugin, release.digest);
+                choose_server(fallback, &homes, tree)
             })
             .collect()
     }
@@ -120,6 +120,7 @@ impl Kong {
     pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for server in self.choose_servers(wanted) {
             server.stop();
+            // The keeper is a copy of kctl, which may have been upgraded since.
             server.renew_keeper();
         }
         self.start_servers(wanted).await
@@ -129,17 +130,7 @@ impl Kong {
     pub(super) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.set_up_servers(wanted).await?;
         for server in self.choose_servers(wanted) {
-            let start = move || {
-                // A server that runs from other files than the release's must stop, to start anew.
-                let runs_wrong_files = server
-                    .prove()
-                    .is_err_and(|failure| failure.code == Code::FILES_CHANGED);
-                if runs_wrong_files {
-                    server.stop();
-                }
-                server.start()
-            };
-            run_blocking(start).await?;
+            run_blocking(move || start_from_release(&server)).await?;
         }
         Ok(())
     }
@@ -200,10 +191,11 @@ impl Kong {
             return releases;
         };
         for settings in conf.own_servers().into_values() {
-            if let Some(server) = Server::of_query(&settings.query)
-                && server.is_set_up()
-                && server.matches_settings(&settings, self.dialect().version)
-                && server.home().starts_with(&self.config.lua_dir)
+            let Some(server) = Server::of_query(&settings.query) else {
+                continue;
+            };
+            let exists_here = server.is_set_up() && server.home().starts_with(&self.config.lua_dir);
+            if exists_here && server.matches_settings(&settings, self.dialect().version)
             {
                 releases.insert(server.digest);
             }
@@ -212,16 +204,36 @@ impl Kong {
     }
 }
 
-/// Chooses among the servers in `homes` that have the same release as `default`.
-fn choose_server(default: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
+/// Chooses among the servers in `homes` that have the same release as `fallback`: the one in use,
+/// or else the first. Returns `fallback` if the release has no server yet.
+fn choose_server(fallback: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
     let candidates: Vec<Server> = homes
         .iter()
-        .filter_map(|home| default.sibling_at(home))
+        .filter_map(|home| fallback.sibling_at(home))
         .collect();
-    let in_use = candidates.iter().find(|server| {
-        server.is_set_up() && tree.is_some_and(|tree| server.clients().is_any_serving(tree))
-    });
-    in_use.or(candidates.first()).cloned().unwrap_or(default)
+    if let Some(tree) = tree
+        && let Some(server) = candidates.iter().find(|server| is_in_use(server, tree))
+    {
+        return server.clone();
+    }
+    candidates.into_iter().next().unwrap_or(fallback)
+}
+
+/// Whether one of the server's clients still takes connections.
+fn is_in_use(server: &Server, tree: &ProcessTree) -> bool {
+    server.is_set_up() && server.clients().is_any_serving(tree)
+}
+
+/// Starts the server. If another executable than the release's listens on its socket, it stops the
+/// server first. Blocks.
+fn start_from_release(server: &Server) -> Result<(), Failure> {
+    let runs_other_executable = server
+        .prove()
+        .is_err_and(|failure| failure.code == Code::FILES_CHANGED);
+    if runs_other_executable {
+        server.stop();
+    }
+    server.start()
 }
 
 /// The homes of kctl's servers that `conf` names, whether they exist or not.

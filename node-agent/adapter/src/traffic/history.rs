@@ -1,7 +1,8 @@
 //! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
 //! change right after that start has a baseline to be compared with.
 //!
-//! This runs once, for the first traffic sample. A *batch* has the responses of one route and period.
+//! This runs once, for the first traffic sample. *Answers* are Kong's responses to its clients, and
+//! a *batch* counts those of one route and period.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,28 +42,11 @@ impl Kong {
     ) -> LogHistory {
         let mut lines =
             sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.traffic.routes());
-        // A batch without a time has no place in the history.
-        lines.batches.retain(|batch| batch.period.is_some());
-        // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
-        // Past lines are not compared with that log, so blame the upstream for all.
-        for batch in &mut lines.batches {
-            let no_limit = u32::MAX;
-            batch.blame_upstream(no_limit);
-        }
+        prepare_past_batches(&mut lines);
         let answers = sum_by_second(&lines);
-        sampler.has_history = match &sampler.access_log {
-            // A Kong without a proxy listener has no traffic that could be missing.
-            _ if !has_proxy(prepared) => true,
-            Some(log) => shows_the_past(log, &lines),
-            None => false,
-        };
+        sampler.has_history = is_history_complete(sampler, prepared, &lines);
 
-        let oldest_worker_start = tree.serving().map(|worker| worker.started).min();
-        let last_line = lines.batches.last().and_then(|batch| batch.period);
-        sampler.sources.begin(
-            process::time_of(oldest_worker_start.unwrap_or(tree.master.started)),
-            last_line.map(|period| period.latest),
-        );
+        record_starting_point(sampler, tree, &lines);
         sampler.sources.add_answers(lines.batches, sample);
 
         let mut errors = Vec::new();
@@ -81,6 +65,38 @@ impl Kong {
             reloaded_at,
         }
     }
+}
+
+fn prepare_past_batches(lines: &mut Lines) {
+    // A batch without a time has no place in the history.
+    lines.batches.retain(|batch| batch.period.is_some());
+    // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
+    // Past lines are not compared with that log, so blame the upstream for all.
+    for batch in &mut lines.batches {
+        let no_limit = u32::MAX;
+        batch.blame_upstream(no_limit);
+    }
+}
+
+fn is_history_complete(sampler: &Sampler, prepared: &KongEnv, lines: &Lines) -> bool {
+    // A Kong without a proxy listener has no traffic that could be missing.
+    if !has_proxy(prepared) {
+        return true;
+    }
+    match &sampler.access_log {
+        Some(log) => shows_the_past(log, lines),
+        None => false,
+    }
+}
+
+/// Records when the present workers started, and when the last response was logged. Later samples
+/// need that to place responses before or after a reload, and to judge a silent log.
+fn record_starting_point(sampler: &mut Sampler, tree: &ProcessTree, lines: &Lines) {
+    let oldest_worker_start = tree.serving().map(|worker| worker.started).min();
+    let workers_started_at = process::time_of(oldest_worker_start.unwrap_or(tree.master.started));
+    let last_period = lines.batches.last().and_then(|batch| batch.period);
+    let last_line_at = last_period.map(|period| period.latest);
+    sampler.sources.begin(workers_started_at, last_line_at);
 }
 
 /// Reads the uncaught Lua errors of plugins from an error log, each with its time.

@@ -1,4 +1,4 @@
-//! Places responses that arrive late before or after Kong's reloads.
+//! Decides whether a response in a buffered access log was sent before or after a reload of Kong.
 //!
 //! An old worker writes its buffered lines when it exits, perhaps long after the reload. They must
 //! neither blame nor credit the release that runs by then.
@@ -14,24 +14,26 @@ use kctl_kong::logs::access_log::Buffering;
 use kctl_log_format::Period;
 use kctl_shared::time::Timestamp;
 
-/// A reload may show as two changes: the new workers start, and then the old ones stop serving.
+/// How many changes of the workers are remembered. One reload may take two of them: the new workers
+/// start, and then the old ones stop serving.
 const MAX_CHANGES: usize = 16;
 /// A worker may exit between the reading of the log and the listing of the workers. So its last
 /// lines are in the first or the second sample without it.
 const SAMPLES_WITH_LAST_LINES: u32 = 2;
-/// A busy worker is late for the `flush=` time of nginx's `access_log` directive.
+/// By how much a busy worker may miss the `flush=` time of nginx's `access_log` directive.
 const FLUSH_SLACK_MS: u64 = 250;
 
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
     /// When the serving workers changed, oldest first.
     changes: VecDeque<Period>,
+    /// The pids of the workers that took connections at the latest sample.
     serving: BTreeSet<i32>,
     sampled_at: Option<Timestamp>,
     /// From the previous sample to this one.
     interval: Option<Period>,
-    /// For how many samples in a row the serving workers have been the only ones.
-    calm_samples: u32,
+    /// Counts the samples in a row, up to the latest.
+    samples_without_old_workers: u32,
     /// No line that is still in a buffer is older than this.
     buffers_since: Timestamp,
 }
@@ -53,7 +55,7 @@ impl Reloads {
             latest: now,
         };
         self.interval = Some(interval);
-        // The clock may have been set back.
+        // After the clock was set back, forget the changes that now lie in the future.
         self.changes.retain(|change| change.earliest <= now);
 
         let has_changed = previous.is_some() && self.serving != sample.serving;
@@ -65,22 +67,25 @@ impl Reloads {
             self.changes.pop_front();
         }
 
-        self.calm_samples = if has_changed || !sample.draining.is_empty() {
+        let may_have_old_workers = has_changed || !sample.draining.is_empty();
+        self.samples_without_old_workers = if may_have_old_workers {
             0
         } else {
-            self.calm_samples.saturating_add(1)
+            self.samples_without_old_workers.saturating_add(1)
         };
         if self.are_old_buffers_read() {
+            // Only the present workers have buffers now, and they began with that reload.
             self.buffers_since = self.just_after_latest_reload();
         }
     }
 
     /// Whether the last lines of all old workers were in earlier samples.
     pub fn are_old_buffers_read(&self) -> bool {
-        self.calm_samples > SAMPLES_WITH_LAST_LINES
+        self.samples_without_old_workers > SAMPLES_WITH_LAST_LINES
     }
 
-    /// When a line of this sample may have been written, if it has no time.
+    /// Estimates when a response was sent whose log line has no time: since the previous sample, or
+    /// earlier by as long as a line can wait in a buffer. `None` before the first sample.
     pub fn estimate_period(&self, buffering: Buffering) -> Option<Period> {
         let Period { earliest, latest } = self.interval?;
         let earliest = earliest

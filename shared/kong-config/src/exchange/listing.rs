@@ -3,7 +3,11 @@
 //!
 //! An *entry* is a configuration as kctl stores it; a *row* or *entity* is one that is *live* in
 //! Kong. A *scope* limits it to a service, route or consumer, whose names and ids the [`Index`]
-//! translates. A `request` in this file is a client's request through Kong.
+//! translates.
+//!
+//! A [`Listing`] holds the user's options, not the result. Its `request` describes a client's
+//! request through Kong by a scope. Of each plugin, the configuration that Kong would use for that
+//! request is marked as *effective*.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -107,6 +111,7 @@ impl<'a> States<'a> {
 }
 
 impl Listing {
+    /// The options that list everything, and show secret values.
     pub(super) const UNMASKED: Self = Self {
         with_secrets: true,
         request: None,
@@ -120,8 +125,7 @@ impl Listing {
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
-        // Without `exact_scope`, the request filters nothing. It only decides which configurations
-        // are marked as effective.
+        // With `exact_scope`, the request's scope also serves as a filter.
         let selection = match &self.request {
             Some(scope) if self.exact_scope => Selection::of_scope(scope, stored, kong, index),
             _ => Selection::All,

@@ -50,39 +50,43 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
 
 fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
     let config = schema_field(schema, "config");
-    // These schemas mention `consumer` only to forbid it.
-    // So a plugin takes a consumer if its schema lacks the field.
-    let takes_consumer = schema_field(schema, "consumer").is_none();
-    let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
     let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
     let id = proptest::option::of(0..8_u8);
     let instance = proptest::option::of(0..6_u8);
     let enabled = proptest::bool::weighted(0.8);
-    let identity = (object(), object(), object(), id, instance);
+    let identity = (any_scope(schema), id, instance);
 
     (identity, any_record(config.unwrap()), enabled, tags)
-        .prop_map(
-            move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
-                name: name.clone(),
-                id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
-                scope: Scope {
-                    service: service.map(str::to_owned),
-                    route: route.map(str::to_owned),
-                    consumer: if takes_consumer {
-                        consumer.map(str::to_owned)
-                    } else {
-                        None
-                    },
-                    consumer_group: None,
-                },
-                instance_name: instance.map(|number| format!("name-{number}")),
-                config: config.into(),
-                enabled,
-                protocols: None,
-                tags: tags.into_iter().map(str::to_owned).collect(),
-                ordering: None,
+        .prop_map(move |((scope, id, instance), config, enabled, tags)| Entry {
+            name: name.clone(),
+            id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
+            scope,
+            instance_name: instance.map(|number| format!("name-{number}")),
+            config: config.into(),
+            enabled,
+            protocols: None,
+            tags: tags.into_iter().map(str::to_owned).collect(),
+            ordering: None,
+        })
+        .boxed()
+}
+
+fn any_scope(schema: &Value) -> BoxedStrategy<Scope> {
+    // These schemas mention `consumer` only to forbid it.
+    // So a plugin takes a consumer if its schema lacks the field.
+    let takes_consumer = schema_field(schema, "consumer").is_none();
+    let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
+    (object(), object(), object())
+        .prop_map(move |(service, route, consumer)| Scope {
+            service: service.map(str::to_owned),
+            route: route.map(str::to_owned),
+            consumer: if takes_consumer {
+                consumer.map(str::to_owned)
+            } else {
+                None
             },
-        )
+            consumer_group: None,
+        })
         .boxed()
 }
 
@@ -93,13 +97,18 @@ fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut names = BTreeSet::new();
     entries.retain(|entry| scopes.insert((entry.name.clone(), entry.scope.clone())));
     for entry in &mut entries {
-        entry.id = entry.id.take().filter(|id| ids.insert(id.clone()));
-        entry.instance_name = entry
-            .instance_name
-            .take()
-            .filter(|name| names.insert(name.clone()));
+        clear_if_taken(&mut entry.id, &mut ids);
+        clear_if_taken(&mut entry.instance_name, &mut names);
     }
     entries
+}
+
+fn clear_if_taken(field: &mut Option<String>, taken_values: &mut BTreeSet<String>) {
+    let Some(value) = field.clone() else { return };
+    let is_first_use = taken_values.insert(value);
+    if !is_first_use {
+        *field = None;
+    }
 }
 
 /// Generates a record that has some of the schema's fields, under their current or old names.

@@ -6,8 +6,8 @@
 //! files = ["data"]
 //! ```
 //!
-//! It is not a part of kctl.toml, because older agents must reject such a release. They would
-//! otherwise run it without its arguments.
+//! These options have a file of their own, instead of a place in kctl.toml, so that an older agent
+//! rejects the release. It would otherwise run the server without its arguments.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -33,10 +33,11 @@ pub struct ServerOptions {
     /// Data files and folders, relative to the executable. Packing adds those that it finds.
     #[serde(default)]
     pub files: Vec<String>,
-    /// The arguments are not from the sources, so an upgrade inherits them.
+    /// `args` is an *override*: kctl has set it, for example from a running server.
+    /// The sources of the next release will lack it, so an upgrade inherits it.
     #[serde(default)]
     keep_args: bool,
-    /// Likewise for the priority.
+    /// `priority` is an override, for example from `--priority`.
     #[serde(default)]
     keep_priority: bool,
 }
@@ -99,7 +100,8 @@ impl ServerOptions {
 
     /// Fills the unset options with the overrides of the `installed` release.
     pub fn inherit(&mut self, installed: &Self) {
-        if self.args.is_none() && installed.keep_args && !installed.args().is_empty() {
+        let has_args_override = installed.keep_args && !installed.args().is_empty();
+        if self.args.is_none() && has_args_override {
             self.override_args(installed.args().to_vec());
         }
         if self.priority.is_none()
@@ -127,8 +129,8 @@ impl ServerOptions {
         package.with_file(SERVER_FILE, self.to_toml().into_bytes())
     }
 
-    /// The digest covers this text, so it must not depend on a library's style. TOML reads the
-    /// arrays of JSON.
+    /// Writes the file by hand, because a change in a TOML library's formatting would change the
+    /// release's digest. Lists are written as JSON arrays, which TOML reads too.
     fn to_toml(&self) -> String {
         let mut text = String::new();
         if let Some(args) = &self.args {

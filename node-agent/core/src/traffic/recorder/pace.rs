@@ -1,7 +1,11 @@
-//! Chooses how often the agent samples Kong's traffic: most often right after a change, and least
-//! often on an idle node.
+//! Chooses how often the agent samples Kong's traffic. From the slowest [`Pace`] to the fastest:
 //!
-//! A *watch* counts the requests and errors of a new release for [`WATCH_MS`].
+//! - `Idle`: the node has no traffic.
+//! - `Busy`: it has traffic, and no change is under way.
+//! - `Compared`: the leader may compare its traffic with that of nodes that are being changed.
+//! - `ChangedIdle`, `Changed`: the node itself was just changed, without or with traffic.
+//!
+//! A *watch* counts requests and errors after a change: of a new release, or of single routes.
 
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::SLICE_MS;
@@ -10,7 +14,7 @@ use kctl_shared::traffic::WATCH_MS;
 use super::{QUIET_MS, Recorder};
 use crate::gateway::Pace;
 
-/// After this many requests, an error that a watch has not seen hits a small share of clients.
+/// If a release has served this many requests, any error that has not shown yet is rare.
 const AMPLE_REQUESTS: u64 = 5_000;
 
 impl Recorder {
@@ -25,8 +29,7 @@ impl Recorder {
             };
         }
 
-        // During a change of other nodes, the leader may compare their traffic with this node's.
-        // If it does so by route, it may wait even for a node with rare requests.
+        // A watch of routes may wait for the next request, even on a node that is nearly idle.
         if self.routes.is_awaited(now) {
             return Pace::Compared;
         }
@@ -42,27 +45,31 @@ impl Recorder {
     }
 
     fn was_just_changed(&self, now: Timestamp) -> bool {
+        // Traffic is counted in slices of time, so allow for the last slice of a watch.
         let is_watching = self
             .watches
             .values()
-            .any(|active| now.since(active.started_at) < WATCH_MS + SLICE_MS);
+            .any(|entry| now.since(entry.started_at) < WATCH_MS + SLICE_MS);
         is_watching || self.has_reloaded
     }
 
+    /// Whether the node is probably idle only briefly, as after a drain from its load balancer.
     fn expects_traffic(&self) -> bool {
-        self.was_busy_before_drain || self.watches.values().any(|active| active.expects_traffic)
+        self.was_busy_before_drain || self.watches.values().any(|entry| entry.expects_traffic)
     }
 
-    /// As [`Self::pace`]. Quick samples serve to catch a release's first errors, so they end early
-    /// on a node with much traffic.
+    /// The pace for reading logs. Fast reads serve to catch a release's first errors, so they slow
+    /// down once every new release has served [`AMPLE_REQUESTS`].
     pub fn pace_for_logs(&self, now: Timestamp) -> Pace {
         let has_ample_requests = self
             .watches
             .values()
-            .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
+            .all(|entry| entry.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
+        // The watches do not cover a reload that has only just happened.
+        let may_slow_down = has_ample_requests && !self.has_reloaded;
+        let medium_pace = Pace::Compared;
         match self.pace(now) {
-            // `Compared` only stands for a slower pace here.
-            Pace::Changed if has_ample_requests && !self.has_reloaded => Pace::Compared,
+            Pace::Changed if may_slow_down => medium_pace,
             pace => pace,
         }
     }
@@ -70,13 +77,14 @@ impl Recorder {
     /// Whether the node has had requests, errors or crashes lately, or seems to hang.
     pub(super) fn is_active(&self, now: Timestamp) -> bool {
         let timeline = &self.draft.timeline;
-        let last = timeline
+        let recent = timeline
             .ending_at(timeline.until)
             .since(now.minus_ms(QUIET_MS));
-        let has_events = last.requests + last.crashes + last.lua_errors > 0;
+        let has_events = recent.requests + recent.crashes + recent.lua_errors > 0;
         // A Kong that hangs ends no request, but keeps the agent waiting for most of the time.
-        let is_hanging = 2 * last.waited_ms > last.ms;
-        // During an outage of the database, the timeline has no requests.
+        let is_hanging = 2 * recent.waited_ms > recent.ms;
+        // During an outage of the database, the timeline has no requests, so ask `activity`, which
+        // remembers when the last ones came.
         has_events || is_hanging || (self.lacks_database && self.activity.is_busy(now))
     }
 }

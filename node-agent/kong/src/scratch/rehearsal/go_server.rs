@@ -42,6 +42,7 @@ impl GoPlugin {
             socket: self.socket(directory),
             // kctl starts the server, but some Kongs ignore one without a start command.
             start: needs_start_command(kong).then(|| IDLE_START_COMMAND.into()),
+            // Kong runs this for the plugin's schema. The file `dump` has the answer.
             query: Some(format!("cat {}", shell_quote(&self.dump))),
         }
     }
@@ -101,6 +102,7 @@ impl GoServer {
     ) -> io::Result<Self> {
         let mut command = build_command(plugin, user, directory)?;
         let mut process = match seal {
+            // `AtOnce` restricts the access to files before the executable starts.
             Some(seal) => seal.spawn(command, FileLimit::AtOnce)?,
             None => {
                 // Without a seal, nothing is denied, so `was_refused` stays false.
@@ -139,7 +141,7 @@ impl GoServer {
 
 /// The command that runs the server as `user`, with its socket in `directory`.
 fn build_command(plugin: &GoPlugin, user: &Rights, directory: &Path) -> io::Result<Command> {
-    // `dump` is the file in the release with the plugin's answer to Kong's query command.
+    // The dump lies at the top of the release.
     let release_dir = plugin.dump.with_file_name("");
     let options = ServerOptions::read(&release_dir)?;
     // A server opens the data files of its release by relative paths.

@@ -15,14 +15,14 @@ use crate::rollout::traffic::verdict::finding::Certainty;
 
 /// Fewer errors prove nothing, whatever their share.
 const MIN_ERRORS_TO_PROVE: u64 = 5;
-/// After [`PEER_GRACE_MS`], such a rise needs only weak evidence against peers without errors.
+/// A rise of 20 percentage points needs only weak evidence, if the peers stay without errors.
 const LARGE_RISE: f64 = 0.2;
 
 /// The shares that decide how certain a rise is. The peers count as one sample.
 pub(super) struct Evidence<'a> {
     pub change: Change<'a>,
     pub class: ErrorClass,
-    /// A smaller rise of the share does not count.
+    /// A smaller rise on the node does not count. For the peers, the margin of `class` applies.
     pub margin: f64,
     pub baseline: Share,
     /// The node's share since the change.
@@ -94,11 +94,12 @@ impl Evidence<'_> {
             .comparable_history()
             .until
             .since(self.change.from);
+        // Peers with few requests need some time to show a shared outage.
         if compared_ms < PEER_GRACE_MS {
             return Significance::Strong;
         }
 
-        // The watch is nearly over, and peers with hardly any traffic must not hide harm.
+        // They have had that time. From now on, their lack of traffic must not hide a bad change.
         if self.peers_since.total < MIN_BASELINE_ANSWERS {
             Significance::Waived
         } else if self.comparable.ratio() > self.baseline.ratio() + LARGE_RISE {
@@ -118,7 +119,7 @@ impl Evidence<'_> {
         let recent = self.class.share_in(history.last(RECENT_WINDOW_MS));
 
         let whole_rise = self.comparable.rise_over(self.baseline);
-        earlier.exceeds(self.baseline, self.margin, Significance::Weak)
-            && recent.rise_over(self.baseline) > whole_rise / FADING_DIVISOR
+        let has_not_faded = recent.rise_over(self.baseline) > whole_rise / FADING_DIVISOR;
+        earlier.exceeds(self.baseline, self.margin, Significance::Weak) && has_not_faded
     }
 }

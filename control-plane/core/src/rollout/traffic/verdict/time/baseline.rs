@@ -53,6 +53,21 @@ pub(super) enum LongLivedConnections {
     Estimated(f64),
 }
 
+impl LongLivedConnections {
+    /// Requests that are always in flight may be websockets, or come from clients that never pause.
+    /// A reload tells the two apart, because a websocket keeps its old worker alive.
+    fn detect(change: Change<'_>) -> Self {
+        let Change { node, at, .. } = change;
+        let have_old_workers_exited = has_lost_long_lived_connections(node, at);
+        let still_serves = || change.comparable_history().last(WINDOW_MS).requests > 0;
+        if have_old_workers_exited && still_serves() {
+            Self::RuledOut
+        } else {
+            Self::Estimated(estimate_long_lived_connections(node.up_to(at)))
+        }
+    }
+}
+
 impl Baseline {
     /// Returns `None` if the node had too few requests before the change.
     pub(super) fn measure(change: Change<'_>) -> Option<Self> {
@@ -62,20 +77,10 @@ impl Baseline {
             return None;
         }
 
-        // Readings that never fall come from long-lived connections, or from clients that never
-        // pause. Long-lived connections keep old workers alive after a reload. So if those workers
-        // have exited and requests still end, everything in flight was ordinary traffic.
-        let is_all_ordinary = has_lost_long_lived_connections(node, at)
-            && change.comparable_history().last(WINDOW_MS).requests > 0;
-        let long_lived_connections = if is_all_ordinary {
-            LongLivedConnections::RuledOut
-        } else {
-            LongLivedConnections::Estimated(estimate_long_lived_connections(node.up_to(at)))
-        };
         let mut baseline = Self {
             counts: last_minute,
             has_enough_readings: last_minute.readings >= MIN_BASELINE_READINGS,
-            long_lived_connections,
+            long_lived_connections: LongLivedConnections::detect(change),
         };
 
         // Slowness that began just before the change is not its fault.

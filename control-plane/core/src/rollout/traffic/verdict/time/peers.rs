@@ -20,11 +20,10 @@ const CLEAR_PEER_RISE_MS: f64 = 300.0;
 
 /// Whether this Kong hangs while those of all peers answer. Slow peers cannot explain that.
 pub(super) fn is_hanging_alone(change: Change<'_>, baseline: &Baseline) -> bool {
-    baseline.is_hanging(change.comparable_history().last(WINDOW_MS))
-        && change
-            .peers
-            .iter()
-            .all(|peer| peer.last(WINDOW_MS).readings > 0)
+    // The comparable history ends at the time that all peers have reported on.
+    let last_window = change.comparable_history().last(WINDOW_MS);
+    let answers_its_agent = |peer: &History<'_>| peer.last(WINDOW_MS).readings > 0;
+    baseline.is_hanging(last_window) && change.peers.iter().all(answers_its_agent)
 }
 
 /// How the latency of one node has changed.
@@ -71,7 +70,8 @@ fn measure_peer_rise(
     // websockets, must not count. The lowest reading estimates their number.
     let long_lived_connections = match node_baseline.long_lived_connections {
         LongLivedConnections::Estimated(_) => {
-            find_lowest_reading(peer.up_to(at), at.minus_ms(peer_baseline.ms))
+            let baseline_start = at.minus_ms(peer_baseline.ms);
+            find_lowest_reading(peer.up_to(at), baseline_start)
         }
         // The changed node had none, so assume the same of its peer.
         LongLivedConnections::RuledOut => 0.0,

@@ -34,11 +34,13 @@ pub struct Pruning {
 pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
     let reason = request::parse_reason(&request.reason)?;
     let releases = list_releases(sources.state, &request.name)?;
+    let has_version = !request.version.is_empty();
+    let names_one_release = has_version && !request.name.is_empty();
     let mut candidates = match request.keep {
-        Some(keep) if request.version.is_empty() => {
+        Some(keep) if !has_version => {
             pruning::list_older(sources.state, releases.into_iter(), keep as usize)
         }
-        None if !request.version.is_empty() && !request.name.is_empty() => {
+        None if names_one_release => {
             let release = find_named_release(releases, request)?;
             if let Some(need) = find_need(sources, release, request.give_up_undo) {
                 return Err(need.to_rejection(release));
@@ -62,15 +64,15 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
     ))
 }
 
-/// Plans the deletions for `keep_releases`. Counts only releases that were installed once, because
-/// any other may be waiting for its install.
+/// Plans the deletions for `keep_releases`. Counts only releases with the flag `retained`, which a
+/// successful install sets. Any other release may still be waiting for its install.
 pub fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
-    let releases = sources
+    let once_installed = sources
         .state
         .releases
         .values()
         .filter(|release| release.retained);
-    let candidates = pruning::list_older(sources.state, releases, keep);
+    let candidates = pruning::list_older(sources.state, once_installed, keep);
     let gives_up_undo = false;
     select_unneeded(
         sources,
@@ -112,7 +114,7 @@ fn unknown_release(which: &str) -> Fault {
     .hint("list all releases: kctl plugin prune --keep 0 --dry-run")
 }
 
-/// `candidates` are sorted by plugin.
+/// Plans to delete the `candidates` that nothing needs. They must be sorted by plugin.
 fn select_unneeded(
     sources: ViewSources<'_>,
     candidates: &[&Release],

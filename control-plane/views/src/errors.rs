@@ -9,6 +9,7 @@ mod undo;
 use kctl_core::rollout::traffic::later;
 use kctl_core::rollout::traffic::lua_errors::{code_of, plugin_errors};
 use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
+use kctl_core::state::configs::ConfigRevision;
 use kctl_shared::attention::UNDO_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -98,20 +99,32 @@ impl ViewSources<'_> {
         error: &LuaError,
     ) -> Option<Timestamp> {
         let (first_at, latest_at) = error.ongoing?;
+        let configs = &self.state.groups.get(group)?.configs;
 
-        if let Some(revision) = self.state.groups.get(group)?.configs.newest()
-            && revision.applied.is_some()
+        if let Some(revision) = configs.newest()
+            && self.has_revision_ended_error(revision, first_at, latest_at)
         {
-            // The revision has ended an older error if a report was due since, and none showed it.
-            let quiet_ms = self.now.since(latest_at.max(revision.at));
-            if first_at < revision.at && quiet_ms > REPORT_INTERVAL_MS {
-                return None;
-            }
+            return None;
         }
         if self.has_reverted_or_reloaded_since(node, group, latest_at) {
             return None;
         }
         Some(first_at)
+    }
+
+    /// Whether `revision`, a change of the group's plugin configurations, has ended an error that
+    /// occurred from `first_at` to `latest_at`.
+    fn has_revision_ended_error(
+        &self,
+        revision: &ConfigRevision,
+        first_at: Timestamp,
+        latest_at: Timestamp,
+    ) -> bool {
+        let has_reached_kong = revision.applied.is_some();
+        let is_error_older = first_at < revision.at;
+        let quiet_since = latest_at.max(revision.at);
+        let has_stayed_quiet = self.now.since(quiet_since) > REPORT_INTERVAL_MS;
+        has_reached_kong && is_error_older && has_stayed_quiet
     }
 
     /// Whether a rollback or a reload has taken effect since `node_time`, which is on the node's

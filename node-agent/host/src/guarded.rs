@@ -66,21 +66,22 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     Place::to_change(path)?.remove()
 }
 
-/// The first directory on the way to `path`, or `path` itself, that other users can change. It need
-/// not exist yet. Always `None` unless this process is root.
+/// Finds the first directory on the way to `path`, or `path` itself, that other users can change.
+/// `path` need not exist yet. Always `None` unless this process is root.
 pub fn find_exposure(path: &Path) -> Option<Exposure> {
-    path.ancestors()
-        .find_map(|directory| Place::inside(directory).ok())?
-        .exposure()
-        .cloned()
+    let deepest_existing = path
+        .ancestors()
+        .find_map(|directory| Place::inside(directory).ok())?;
+    // Opening a `Place` has examined every directory on the way to it.
+    deepest_existing.exposure().cloned()
 }
 
 /// A user other than root who owns the file or directory `path`, or a directory on the way to it.
 pub fn find_other_owner(path: &Path) -> Option<Rights> {
-    path.ancestors()
-        .find_map(|path| Place::resolve(path).ok())?
-        .other_owner()
-        .map(Rights::of_owner)
+    let deepest_reachable = path
+        .ancestors()
+        .find_map(|ancestor| Place::resolve(ancestor).ok())?;
+    deepest_reachable.other_owner().map(Rights::of_owner)
 }
 
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {

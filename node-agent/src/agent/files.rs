@@ -71,12 +71,13 @@ impl Agent {
     /// Installs the releases of `wanted` into their shared LuaRocks trees.
     ///
     /// A tree holds one release of a plugin, so an upgrade overwrites the files that a rollback
-    /// needs. The proven list therefore first gets links to the agent's own copies of these files.
+    /// needs. The proven list therefore first gets links to the agent's own (*staged*) copies.
     async fn install_into_shared_trees(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {
             let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
-            self.ledger.update("ledger.kept", |record| {
+            let fault_injection_point = "ledger.kept";
+            self.ledger.update(fault_injection_point, |record| {
                 record.proven.link_dir = link_dir_of_copies
             });
         }
@@ -112,7 +113,7 @@ impl Agent {
         {
             return None;
         }
-        // Others may have removed the proven one from kong.conf while Kong still runs it.
+        // Also try the directory that Kong still runs, in case a user removed it from kong.conf.
         let candidates = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
         candidates
             .into_iter()
@@ -121,7 +122,7 @@ impl Agent {
             .cloned()
     }
 
-    /// Creates a new link directory for `wanted`.
+    /// Creates a new link directory for `wanted`. Returns `None` if no release needs a link.
     pub(super) fn link(
         &mut self,
         wanted: &WantedPlugins,

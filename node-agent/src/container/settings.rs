@@ -1,7 +1,8 @@
 //! Builds the agent's configuration in a container.
 //!
 //! Options of the command line override `KCTL_…` variables, and these override an optional TOML
-//! file. `run` adds the paths of its own directory, and writes the result for the agent to read.
+//! file. `kctl node-agent run`, the container's command, adds the paths of its own [`Directory`],
+//! and writes the result for the agent to read.
 //!
 //! Before Kong starts, the *boot gate* asks a member of the control plane for the node's plugins. A
 //! *fallback* directory supplies plugins if no member answers.
@@ -50,7 +51,7 @@ pub struct Settings {
     /// disk.
     keys: Table,
     join_token: Option<String>,
-    /// The file that errors name.
+    /// The user's TOML file, for error messages.
     origin: Option<PathBuf>,
     pub best_effort: bool,
     pub fallback: Option<Fallback>,
@@ -91,7 +92,7 @@ impl Settings {
         })
     }
 
-    /// The kong.conf that the file names.
+    /// The path of kong.conf, if the user's TOML file sets `kong.conf`.
     pub fn conf(&self) -> Option<PathBuf> {
         self.keys
             .get("kong")?
@@ -100,7 +101,8 @@ impl Settings {
             .map(PathBuf::from)
     }
 
-    /// The agent's configuration: as a text without the join token, and parsed with it.
+    /// Returns the agent's configuration twice: as TOML for the disk, and parsed. Only the parsed
+    /// one has the join token.
     ///
     /// # Errors
     /// Those of [`Config::parse`]; `KONG_NOT_LOCATED`.

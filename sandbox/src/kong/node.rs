@@ -139,17 +139,24 @@ impl Node {
             self.shared.count_iterator_build();
         }
 
-        match self.engine.init_worker() {
-            Ok(None) => {}
-            // A plugin has thrown.
-            Ok(Some(error)) => self.fail_init(INIT_WORKER_ERROR_LINE, error),
-            Err(error) => {
-                log::write("error", &format!("init_worker_by_lua error: {error}"));
-                *self.init_error.borrow_mut() = Some(error.to_string());
-            }
-        }
+        self.init_plugins();
         // This calls the plugins' `configure`, which may rely on their `init_worker`.
         self.build_iterator(&data);
+    }
+
+    /// Runs the `init_worker` of every plugin.
+    fn init_plugins(&self) {
+        let first_plugin_error = match self.engine.init_worker() {
+            Ok(first_plugin_error) => first_plugin_error,
+            Err(vm_error) => {
+                log::write("error", &format!("init_worker_by_lua error: {vm_error}"));
+                *self.init_error.borrow_mut() = Some(vm_error.to_string());
+                return;
+            }
+        };
+        if let Some(error) = first_plugin_error {
+            self.fail_init(INIT_WORKER_ERROR_LINE, error);
+        }
     }
 
     /// Records a failed initialisation. `line` is the line of Kong's `init.lua` that logs it.

@@ -18,7 +18,7 @@ use crate::state::command::Command;
 use crate::state::operation::{Operation, Phase, Step, StepKind};
 use crate::state::{batch, entity_queue};
 
-/// Rolls the operation back if another one of its batch does, whatever it waits for.
+/// Rolls the operation back if a sibling rolls back, even while the operation is waiting.
 pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
@@ -97,12 +97,12 @@ fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
     if !matches!(sibling.phase, Phase::Progressing | Phase::Paused) {
         return false;
     }
-    if entity_queue::is_ordered(round.state) {
-        return true;
-    }
-    // With older members, the node that deletes configurations takes its tasks by plugin name. A
-    // sibling in its queue may then be waiting for this operation, which would be a deadlock.
-    !is_queued_for_applier(round, sibling)
+    // Removals queue for the node that deletes configurations. While the control plane has a member
+    // of an older version, this queue goes by plugin name. The sibling may then be queued behind
+    // this operation, so that waiting for it would be a deadlock.
+    let is_queue_by_name = !entity_queue::is_ordered(round.state);
+    let may_deadlock = is_queue_by_name && is_queued_for_applier(round, sibling);
+    !may_deadlock
 }
 
 /// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That

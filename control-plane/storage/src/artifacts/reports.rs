@@ -83,10 +83,11 @@ impl Artifacts {
         let mut answers = self.ask_peers(CountMissing::Yes).await;
         answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
 
-        let holdings = answers.into_iter().map(|(id, answer)| async move {
-            Some((id, self.complete_holdings(answer, members.get(&id)).await?))
+        let conversions = answers.into_iter().map(|(id, answer)| async move {
+            let holdings = self.complete_holdings(answer, members.get(&id)).await;
+            holdings.map(|holdings| (id, holdings))
         });
-        join_all(holdings).await.into_iter().flatten().collect()
+        join_all(conversions).await.into_iter().flatten().collect()
     }
 
     /// Converts a member's answer. If the member is too old to report its feature level, finds the
@@ -99,7 +100,9 @@ impl Artifacts {
         let (version, level) = match Level::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
-                let level = self.probe_level(member?).await?;
+                // A member that is not in the membership has no address to ask.
+                let member = member?;
+                let level = self.probe_level(member).await?;
                 (holdings::UNREPORTED_VERSION.to_owned(), level)
             }
         };
@@ -149,8 +152,10 @@ impl Artifacts {
         };
         let answers = self.peers().into_iter().map(|(id, member)| async move {
             let call = peer::holdings(&member.address.raft, &self.dialer, question);
-            let answer = tokio::time::timeout(ASK_TIMEOUT, call).await.ok()?;
-            Some((id, answer.ok()?))
+            match tokio::time::timeout(ASK_TIMEOUT, call).await {
+                Ok(Ok(answer)) => Some((id, answer)),
+                _failed_or_timed_out => None,
+            }
         });
         join_all(answers).await.into_iter().flatten().collect()
     }

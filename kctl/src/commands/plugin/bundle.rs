@@ -43,20 +43,20 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
 
     // The bundle always lists its rocks, in the format of a lock.
     let mut manifest = fetched.lock();
-    let files = read_rock_files(&fetched, &mut manifest.rocks)?;
+    let rock_files = read_rock_files(&fetched, &mut manifest.rocks)?;
 
-    let first = &fetched.rocks[0].entry;
-    let default_name = format!("{}-{}.bundle.tar", first.name, first.version);
-    let extension = args.file.as_ref().and_then(|file| file.extension());
-    let is_gzip = extension.is_some_and(|e| e == "gz" || e == "tgz");
-    let bytes = bundle::write(&manifest, files, is_gzip)?;
-    let file = file::write_output(args.file, default_name.into(), &bytes)?;
+    // The command names at least one rock.
+    let first_rock = &fetched.rocks[0].entry;
+    let default_name = format!("{}-{}.bundle.tar", first_rock.name, first_rock.version);
+    let is_gzip = args.file.as_deref().is_some_and(has_gzip_extension);
+    let bytes = bundle::write(&manifest, rock_files, is_gzip)?;
+    let bundle_path = file::write_output(args.file, default_name.into(), &bytes)?;
     if let Some(lock_file) = &lock_file {
         lock_file.save()?;
     }
 
     let output = BundleOutput {
-        file,
+        file: bundle_path,
         size: bytes.len(),
         sha256: Digest::of(&bytes),
         rocks: manifest.rocks,
@@ -71,6 +71,11 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
             output.sha256
         )
     })
+}
+
+fn has_gzip_extension(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "gz" || extension == "tgz")
 }
 
 /// Reads the downloaded rocks, and updates their file names and digests in `entries`. These change

@@ -33,7 +33,8 @@ impl Kong {
         SchemaStore::new(&self.config.state_dir, self.dialect().version.to_string())
     }
 
-    /// What the workers are proven to run.
+    /// The plugins that Kong's present workers run, according to the *proof*: the agent's record of
+    /// what it has last verified. Empty without a proof for these workers.
     pub(crate) fn running_plugins(&self) -> WantedPlugins {
         let state = self.state_file.snapshot();
         let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
@@ -42,14 +43,14 @@ impl Kong {
 
     /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
     pub(super) async fn learn_running_schemas(&self) {
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(kong_settings) = self.read_prepared() else {
             return;
         };
-        let Some(api) = self.admin_api(&prepared) else {
+        let Some(api) = self.admin_api(&kong_settings) else {
             return;
         };
         self.unless_unresponsive(
-            &prepared,
+            &kong_settings,
             self.schemas().learn(&api, &self.running_plugins()),
         )
         .await;
@@ -78,13 +79,8 @@ impl Kong {
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
-        // An earlier change may have *hidden* fields: their values are still in the database, but
-        // Kong does not show them. They stay hidden for as long as the running release lacks them.
         if let Some(running_schema) = &running_schema {
-            configs.hidden = self.hidden_fields(plugin);
-            for paths in configs.hidden.values_mut() {
-                paths.retain(|path| !running_schema.has_field(path));
-            }
+            self.add_still_hidden_fields(plugin, running_schema, configs);
         }
 
         for entity in &mut configs.entities {
@@ -94,6 +90,7 @@ impl Kong {
             };
             let may_drop = check.may_drop_values
                 || loses_only_defaults(config, running_schema.as_ref(), &new_schema);
+            // This edits only the parsed `body`. The entity gets it below, if it may lose values.
             let removed_values = fit(&new_schema, config);
             if removed_values.is_empty() {
                 continue;
@@ -103,6 +100,20 @@ impl Kong {
             } else {
                 configs.has_unknown_fields = true;
             }
+        }
+    }
+
+    /// Records in `configs` the fields that an earlier change has *hidden*. Their values are still
+    /// in the database, but Kong does not show them while the running release lacks the fields.
+    fn add_still_hidden_fields(
+        &self,
+        plugin: &PluginName,
+        running_schema: &Schema,
+        configs: &mut ExistingConfigs,
+    ) {
+        configs.hidden = self.hidden_fields(plugin);
+        for paths in configs.hidden.values_mut() {
+            paths.retain(|path| !running_schema.has_field(path));
         }
     }
 

@@ -30,8 +30,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 /// The same during a change.
 const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
-/// Responses count for new workers only from a scrape that is this long after their start. The
-/// margin is for the sample that notices them.
+/// The time from a change of workers to the scrape from which their responses are counted. A worker
+/// publishes its counters only every [`SYNC_MS`], so an earlier scrape may lack older responses.
 const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(SYNC_MS + 100);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const METRICS_PAUSE_FACTOR: u32 = 10;
@@ -44,7 +44,7 @@ const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 /// Workers that take longer for `/status` may hang.
 const STALL_THRESHOLD: Duration = Duration::from_millis(750);
 
-/// What the access log leaves to Kong's APIs.
+/// How much the agent must ask Kong's APIs, which depends on what the access log shows.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demand {
     /// A new request would show in the log at once.
@@ -73,7 +73,7 @@ pub(super) struct Readings {
     pub(super) scrape: Option<Scrape>,
     /// The latest moment at which Kong had kept a reading waiting for long.
     pub stalled_at: Option<Instant>,
-    /// When the present workers last left the simplest request unanswered.
+    /// When the present workers last failed a check of whether their API answers at all.
     pub hung_at: Option<Instant>,
 
     /// The readings and their waiting time since the last sample.
@@ -85,7 +85,8 @@ pub(super) struct Readings {
     /// While a reading is in progress: the start of the wait that no sample has counted yet.
     uncounted_wait_since: Option<Instant>,
 
-    /// The master and its configured number of workers. Other ones invalidate the figures below.
+    /// The master and its configured number of workers. A change of either resets `idle_level` and
+    /// `request_total`.
     master_and_size: Option<(ProcessId, Option<usize>)>,
     workers_changed_at: Option<Instant>,
     idle_level: IdleLevel,
@@ -137,7 +138,8 @@ impl Readings {
         sample.least_in_flight = self.least_in_flight.take();
     }
 
-    /// The requests of others since the last call, on all listeners; `None` without a reading.
+    /// The requests on all listeners since the last call, without the agent's own. Returns `None`
+    /// before the first reading.
     pub fn take_requests(&mut self) -> Option<u64> {
         let requests = std::mem::take(&mut self.requests);
         self.request_total.has_baseline().then_some(requests)

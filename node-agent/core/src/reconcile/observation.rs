@@ -34,15 +34,14 @@ pub struct NodeObservation {
     pub proof_holds: bool,
     /// A reload could not be proven, and the former configuration is not restored yet.
     pub rollback_due: bool,
-    /// Plugins that this agent has ever listed. It leaves all other names in `plugins` alone.
+    /// Plugins that this agent has ever added to `plugins` in kong.conf. It leaves the others alone.
     pub managed: BTreeSet<PluginName>,
     /// Plugins that the user had listed before an operation made them kctl's.
     pub takeovers: Takeovers,
-    /// Whether there are link directories that neither kong.conf, nor the prepared configuration,
-    /// nor a proof names.
+    /// Whether a link directory is unused: it is not in kong.conf, in the output of the last
+    /// `kong prepare`, or in a proven list.
     pub has_idle_link_dirs: bool,
-    /// Warnings for the status: a removal has left files of others, or Kong has started with
-    /// exported plugins because the node had no spec.
+    /// Warnings for the status, for example that a removal has left files that are not kctl's.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
     pub damaged: BTreeMap<PluginName, BTreeSet<Placement>>,
@@ -56,8 +55,8 @@ pub struct NodeObservation {
     pub drain_state: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
-    /// Plugins to leave unchanged because the cluster was restored from a backup; see
-    /// [`crate::ledger_state::LedgerState::held`]. Unrelated to `NodeSpec::hold`, which a user sets.
+    /// Plugins to leave unchanged because the cluster was restored from a backup. The value is the
+    /// release that the restored cluster had enabled, if any. The plugin is held until that changes.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,
@@ -137,6 +136,7 @@ fn is_missing_in_conf(
             .applied_nginx_settings()
             .all(|setting| nginx.contains(setting))
     });
+    // A release in Go needs the settings of its plugin server.
     let has_server = release.runtime.is_lua() || kong.conf_servers.contains(&release.digest);
     !(has_link_dir && has_name && has_nginx_settings && has_server)
 }

@@ -29,14 +29,13 @@ impl RockTree<'_> {
             && self.has_release(&package.digest());
 
         for rock in installed_rocks(self.tree) {
-            let is_in_the_way = if rock.name != wanted.name {
-                self.has_modules_of_plugin(work_dir, &rock).await?
-            } else if rock == wanted && can_use_foreign_rock {
-                false
+            let is_in_the_way = if rock.name == wanted.name {
+                // A claim covers every version, because an interrupted upgrade leaves two.
+                let is_foreign = claim.is_none();
+                let is_reused = can_use_foreign_rock && rock == wanted;
+                is_foreign && !is_reused
             } else {
-                // With a claim, every version of the rock is kctl's: an interrupted upgrade leaves
-                // the former one too.
-                claim.is_none()
+                self.has_modules_of_plugin(work_dir, &rock).await?
             };
             if is_in_the_way {
                 return Err(
@@ -71,7 +70,7 @@ impl RockTree<'_> {
         if claim.is_some() {
             return Ok(());
         }
-        // No rock has modules of the plugin, so any such files were copied by hand.
+        // The caller found no rock with modules of the plugin, so these would be copies by hand.
         let c_modules_dir = self
             .tree
             .join("lib/lua/5.1/kong/plugins")

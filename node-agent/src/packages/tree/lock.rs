@@ -1,6 +1,7 @@
 //! Locks a shared LuaRocks tree, such as /usr/local, and checks that LuaRocks can write to it.
 //!
-//! The `rights` of a [`WorkDir`] are those of the user that runs LuaRocks.
+//! The `rights` of a [`WorkDir`] are those of the user that runs LuaRocks. `rights.act` runs a
+//! closure as that user.
 
 use std::fs::TryLockError;
 use std::io;
@@ -20,6 +21,8 @@ use crate::packages::work_dir::WorkDir;
 /// How long to wait for the lock on the tree.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The directory inside [`TREE_RECORDS_DIR`] in which LuaRocks records each installed rock.
+const ROCKS_DIR: &str = "lib/luarocks/rocks-5.1";
 
 impl RockTree<'_> {
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
@@ -58,7 +61,7 @@ impl RockTree<'_> {
                     .and_then(|top| guarded::tree::hand_back(&top, rights));
             }
         }
-        for part in [TREE_LUA_DIR, "lib/luarocks/rocks-5.1"] {
+        for part in [TREE_LUA_DIR, ROCKS_DIR] {
             let dir = self.tree.join(part);
             rights.act(|| disk::make_dirs(&dir))?;
             // Only a real write also detects read-only mounts and quotas.

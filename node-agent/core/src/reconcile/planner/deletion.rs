@@ -1,7 +1,8 @@
 //! Decides when the files of a plugin's former release can be deleted from the node.
 //!
 //! The node keeps the releases that the spec names (`staged`), and the *proven* one, which Kong was
-//! last seen to run. A *placement* is a release with the method that installed its files.
+//! last seen to run. A *placement* is a release with the method that installed its files. The *spec* is
+//! the state that the leader wants. A plugin is *listed* if Kong's setting `plugins` names it.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,10 @@ impl PluginPlanner<'_> {
     /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
     /// ARCHITECTURE.md).
     pub(super) fn plan_delete(&self) -> Option<Action> {
-        let is_pausing = self
+        let is_waiting_for_retry = self
             .attempts
             .is_pausing(self.plugin, self.spec.grant, self.now);
-        if is_pausing || self.may_kong_need_old_files() {
+        if is_waiting_for_retry || self.may_kong_need_old_files() {
             return None;
         }
 
@@ -52,7 +53,9 @@ impl PluginPlanner<'_> {
             let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
             return !has_switched_release;
         }
-        // A plugin that others listed is not loaded from kctl's files, which were never linked.
+
+        // The spec enables no release. If the user has listed the plugin, Kong loads the user's
+        // files and not kctl's.
         if self.is_foreign() {
             return false;
         }
@@ -73,8 +76,8 @@ impl PluginPlanner<'_> {
         }
     }
 
-    /// Whether Kong is down, and both its written and its prepared configuration have the release
-    /// to enable.
+    /// Whether Kong is down, and would start with the release that the spec enables. Both kong.conf
+    /// and the output of the last `kong prepare` must name the directory that links to its files.
     fn starts_as_wanted(&self) -> bool {
         let kong = &self.observed.kong;
         is_down_with_proven_conf(self.observed)

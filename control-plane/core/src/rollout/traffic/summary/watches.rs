@@ -1,7 +1,8 @@
 //! Words the traffic summary of an install or upgrade.
 //!
 //! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
-//! agent has counted since it loaded the release. *Probes* are the agent's own test requests.
+//! agent has counted since it loaded the release. *Probes* are the agent's own test requests. A node
+//! is *judged* if it also reports a timeline, which shows its traffic before and after the change.
 //!
 //! The summary is a list of clauses, such as "120 requests, no Lua errors; 2 probes passed".
 
@@ -107,13 +108,9 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
     };
     if !watches.is_empty() {
         let errors = describe_plugin_errors(round, &plugin_errors);
-        clauses.push(describe_whole_nodes(
-            round,
-            watches,
-            &judged_nodes,
-            errors,
-            &clauses,
-        ));
+        let route_clauses = &clauses;
+        let totals = describe_whole_nodes(round, watches, &judged_nodes, errors, route_clauses);
+        clauses.push(totals);
     }
     clauses.extend(describe_timer_errors(&timer_errors));
     clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
@@ -131,6 +128,7 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
     clauses
 }
 
+/// Says that the plugin's routes have had no requests from clients.
 fn describe_unvisited(operation: &Operation, routes: &RouteCoverage<'_>) -> String {
     let request = if operation.policy.probes.is_empty() {
         "request"
@@ -264,6 +262,7 @@ fn describe_probes(watches: &[&Watch]) -> String {
         .map(|watch| u64::from(watch.probes_passed))
         .sum();
     let probes = count(passed, "probe");
+    // The nodes have passed their check, so a count of 0 means that no probe could be sent.
     let nodes_without_proxy = watches
         .iter()
         .filter(|watch| watch.probes_passed == 0)

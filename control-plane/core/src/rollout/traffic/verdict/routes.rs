@@ -59,7 +59,7 @@ enum Subject {
 }
 
 impl<'a> NodeRoutes<'a> {
-    /// Returns `None` unless the agent reports on the watch with this `key`.
+    /// Returns `None` if the report has no figures for the change that `key` identifies.
     pub fn of(report: &'a TrafficReport, key: &str, measured_at: Timestamp) -> Option<Self> {
         let RouteReport { all, watches } = report.routes.as_ref()?;
         Some(Self {
@@ -81,14 +81,14 @@ impl<'a> NodeRoutes<'a> {
             return self.measured_at;
         }
         // Requests after the last span may be counted, but their statuses are not known yet.
-        let latest = self
+        let last_status_at = self
             .all
             .spans
             .last()
             .map(|span| span.last)
             .unwrap_or_default();
-        self.measured_at
-            .minus_ms(self.report.timeline.until.since(latest))
+        let delay_ms = self.report.timeline.until.since(last_status_at);
+        self.measured_at.minus_ms(delay_ms)
     }
 
     /// The node's last answer before the change at `at`, on its own clock. A node may be drained
@@ -205,7 +205,7 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
     }
 
     findings.extend(judge_total(change, comparisons));
-    // For the whole node, this tests only the times in the access log.
+    // For the whole node, this tests only latency. Its statuses are judged elsewhere.
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
     findings
 }
@@ -252,8 +252,8 @@ fn locate(finding: Finding, place: &str) -> Finding {
 /// Judges the statuses of all routes together as if they were a node of their own.
 fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     let RouteChange { node, at, from, .. } = change;
-    let since = node.watched.total.since(node.node_time(from));
-    if since.client_errors == 0 && since.server_errors == 0 {
+    let answers = node.watched.total.since(node.node_time(from));
+    if answers.client_errors == 0 && answers.server_errors == 0 {
         return Vec::new();
     }
     let timeline = node.build_timeline(change.reverted);
@@ -262,7 +262,11 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
         .up_to(node.complete_until());
     let baseline = measure_baseline(history, at);
     let is_busy = baseline.requests.saturating_mul(MAX_MEAN_PAUSE_MS) > baseline.ms;
-    if !is_busy || has_success_rate_risen(history, at) {
+    if !is_busy {
+        return Vec::new();
+    }
+    // After a fix, requests that used to fail early meet other errors, which it has not caused.
+    if has_success_rate_risen(history, at) {
         return Vec::new();
     }
 

@@ -1,7 +1,8 @@
 //! The events that result from applying a command of the Raft log.
 //!
 //! `step` is the index of a step in its operation. An *entity* is a plugin configuration in Kong,
-//! and an *applier* is the node that changes entities.
+//! and an *applier* is the node that changes entities. `refused` counts the entities that Kong
+//! rejected. `verb` names the action that was taken, such as "pause".
 
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
@@ -15,6 +16,7 @@ use crate::state::stored::operation::Phase;
 pub enum Event {
     NodeRegistered {
         node: NodeId,
+        /// The node is new to the cluster.
         joined: bool,
     },
     ReleaseRegistered {
@@ -44,6 +46,7 @@ pub enum Event {
     RehearsalConcluded {
         operation: OperationId,
     },
+    /// The step is complete, and the operation moves on.
     BarrierPassed {
         operation: OperationId,
         step: usize,
@@ -57,16 +60,20 @@ pub enum Event {
         operation: OperationId,
         node: NodeId,
     },
+    /// Copies of the entities are saved, so a removal may delete them.
     EntitiesRecorded {
         operation: OperationId,
         count: usize,
     },
+    /// Deleted entities were re-created.
     EntitiesAttached {
         operation: OperationId,
         refused: usize,
     },
+    /// The cluster has created the key that encrypts its secrets.
     SealingKeyMinted,
     SealingKeyChanged,
+    /// The plugin is pinned to `version`, or unpinned if that is `None`.
     Pinned {
         plugin: String,
         version: Option<String>,
@@ -121,10 +128,12 @@ pub enum Event {
         revision: u32,
         refused: usize,
     },
+    /// The check of traffic for harm from this revision has ended.
     ConfigsWatched {
         group: GroupName,
         revision: u32,
     },
+    /// The node has restored configurations that were changed outside kctl.
     ConfigsHealed {
         group: GroupName,
         node: NodeId,

@@ -1,5 +1,6 @@
 //! Sends Raft's messages to other members. Each is a [`crate::wire`] type, encoded into the payload
-//! of a gRPC envelope. The envelope also names the sender's cluster and the stores of both members.
+//! of a gRPC envelope. The envelope also names the stores of both members, and the *epoch*: the
+//! number that identifies the sender's cluster.
 //!
 //! A *store* is a member's data on disk, which has a random id. The *roster* maps each member to
 //! that id, so that a member which has lost its data is noticed.
@@ -127,7 +128,7 @@ pub(super) struct Peer {
     roster: Arc<Roster>,
 }
 
-fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
+fn peer_unreachable(what: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(what.to_string())))
 }
 
@@ -139,7 +140,7 @@ fn is_unknown_to_peer(kind: MessageKind, status: &tonic::Status) -> bool {
 
 impl Peer {
     fn client(&self) -> Result<RaftServiceClient<Channel>, RPCError<TypeConfig>> {
-        self.client.clone().map_err(unreachable)
+        self.client.clone().map_err(peer_unreachable)
     }
 
     fn envelope(&self, kind: MessageKind, payload: Vec<u8>) -> pb::Envelope {
@@ -151,6 +152,14 @@ impl Peer {
             sender: self.roster.store_of(self.roster.member),
             receiver: self.roster.store_of(self.member),
         }
+    }
+
+    fn split_snapshot(&self, head: Vec<u8>, data: &[u8]) -> Vec<pb::Envelope> {
+        let mut envelopes = vec![self.envelope(MessageKind::Head, head)];
+        for piece in data.chunks(SNAPSHOT_PIECE_BYTES) {
+            envelopes.push(self.envelope(MessageKind::Piece, piece.to_vec()));
+        }
+        envelopes
     }
 
     /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
@@ -183,7 +192,10 @@ impl Peer {
                 .map(Some)
                 .map_err(unreadable),
             Ok(Err(status)) if is_unknown_to_peer(kind, &status) => Ok(None),
-            Ok(Err(status)) => Err(Fault::from_status(&status).0),
+            Ok(Err(status)) => {
+                let (fault, _leader_url) = Fault::from_status(&status);
+                Err(fault)
+            }
             Err(_) => Err(Fault::new(Code::UNREACHABLE, "no answer in time")),
         }
     }
@@ -200,8 +212,8 @@ impl Peer {
         let envelope = self.envelope(kind, encode(request).map_err(network_error)?);
         match tokio::time::timeout(ttl, client.call(envelope)).await {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network_error),
-            Ok(Err(status)) => Err(unreachable(status)),
-            Err(_) => Err(unreachable(format!(
+            Ok(Err(status)) => Err(peer_unreachable(status)),
+            Err(_) => Err(peer_unreachable(format!(
                 "no answer to {kind} within {} ms",
                 ttl.as_millis()
             ))),
@@ -230,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             }
             Ok(wire::UnaryAppendResponse::Conflict) => {
                 let log_id = prev_log_id.ok_or_else(|| {
-                    unreachable("the peer reports a conflict before the first entry")
+                    peer_unreachable("the peer reports a conflict before the first entry")
                 })?;
                 Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
@@ -265,9 +277,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     // openraft's backoff takes effect only when `input` is polled. Without a
                     // connection nothing polls it, so pause here before openraft retries.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
-                    Err(unreachable(status))
+                    Err(peer_unreachable(status))
                 }
-                Ok(answers) => Ok(answers.map(|answer| answer.map_err(unreachable)).boxed()),
+                Ok(answers) => Ok(answers.map(|answer| answer.map_err(peer_unreachable)).boxed()),
             }
         })
     }
@@ -324,24 +336,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             .map_err(|fault| unreachable_error(fault.to_string()))?;
 
         let head = encode(&wire::SnapshotHead(vote, snapshot.meta)).map_err(network_error)?;
-        let mut pieces = vec![self.envelope(MessageKind::Head, head)];
-        pieces.extend(
-            snapshot
-                .snapshot
-                .chunks(SNAPSHOT_PIECE_BYTES)
-                .map(|c| self.envelope(MessageKind::Piece, c.to_vec())),
-        );
+        let envelopes = self.split_snapshot(head, &snapshot.snapshot);
 
-        let sent = tokio::time::timeout(
+        let upload = tokio::time::timeout(
             option.hard_ttl(),
-            client.snapshot(tokio_stream::iter(pieces)),
+            client.snapshot(tokio_stream::iter(envelopes)),
         );
         // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
-        let sent = tokio::select! {
+        let outcome = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            sent = sent => sent,
+            outcome = upload => outcome,
         };
-        let answer = sent
+        let answer = outcome
             .map_err(|_| unreachable_error("the peer did not confirm the snapshot in time".into()))?
             .map_err(|status| unreachable_error(status.to_string()))?;
         let response: wire::SnapshotResponse =

@@ -2,6 +2,9 @@
 //!
 //! A *part* is the request for one plugin. Admission validates it like a single request, and
 //! decides whether it needs an operation. One command then starts the operations of all parts.
+//!
+//! A dry run usually only plans. With `rehearse`, a node also tries the releases with test
+//! requests. That takes real operations, although they install nothing.
 
 use kctl_admission::Decision;
 use kctl_core::state::Command;
@@ -97,10 +100,9 @@ impl Api {
                 |part| kctl_admission::install(sources, part),
             )
         })?;
-        // Let one node rehearse all parts of a dry run, if any node can.
+        // Releases may fail only in combination, so a dry run rehearses all parts on one node.
         self.publisher
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
-        // A dry run that rehearses sends test requests on a node, so it needs real operations.
         let only_plans = request.dry_run && !request.rehearse;
         self.start_batch(batch, decisions, only_plans).await
     }
@@ -143,7 +145,7 @@ impl Api {
         &self,
         batch: String,
         decisions: Vec<Decision>,
-        dry_run: bool,
+        only_plans: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
         let is_retry = decisions
             .iter()
@@ -154,10 +156,10 @@ impl Api {
             if is_retry {
                 return Err(batch_id_reused(&batch));
             }
-            self.propose_batch(new_operations.clone(), dry_run).await?;
+            self.propose_batch(new_operations.clone(), only_plans).await?;
         }
 
-        let dry_run_plans = if dry_run { new_operations } else { Vec::new() };
+        let dry_run_plans = if only_plans { new_operations } else { Vec::new() };
         let mut responses = Vec::new();
         for part in parts {
             responses.push(self.build_part_response(part, &dry_run_plans)?);
@@ -196,12 +198,12 @@ impl Api {
         (parts, new_operations)
     }
 
-    async fn propose_batch(&self, operations: Vec<Operation>, dry_run: bool) -> Result<(), Fault> {
+    async fn propose_batch(&self, operations: Vec<Operation>, only_plans: bool) -> Result<(), Fault> {
         // A dry run uploads no release. Skip the state machine, which would reject an unknown one.
-        if dry_run && !operations.iter().all(|plan| self.is_uploaded(plan)) {
+        if only_plans && !operations.iter().all(|plan| self.is_uploaded(plan)) {
             return Ok(());
         }
-        self.propose_or_dry_run(vec![Command::StartBatch { operations }], dry_run, |_| ())
+        self.propose_or_dry_run(vec![Command::StartBatch { operations }], only_plans, |_| ())
             .await
     }
 

@@ -2,7 +2,11 @@
 //! operations have ended it.
 //!
 //! Each operation changes one plugin. A *wait* says why an operation does not go on. An *ordinary*
-//! wait is part of every rollout; any other is an *obstacle*. *Findings* are those of a rehearsal.
+//! wait is part of every rollout; any other is an *obstacle*. The first few plugins that meet an
+//! obstacle get a line each, and the other plugins share one.
+//!
+//! *Findings* come from the rehearsal, which tries a release with test requests. [`merge_facts`]
+//! turns equal findings or results of several plugins into one line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,14 +25,14 @@ use crate::output::{group_by_key, is_many, merge_facts};
 /// [`WaitThrottle`] prints an ordinary wait once for all nodes, and so needs no node's name.
 const ANY_NODE: &str = "";
 /// [`WaitThrottle`] prints an obstacle once for each node. This takes the place of a node's name,
-/// so that the line about all unnamed plugins appears once too.
+/// so that the line "more plugins wait on …" appears once too.
 const OTHER_PLUGINS: &str = "other plugins";
 
 pub(super) struct BatchLines {
     operation_count: usize,
     by_plugin: BTreeMap<String, OperationProgress>,
     /// For each obstacle, the first plugins that have met it.
-    named_by_obstacle: BTreeMap<String, BTreeSet<String>>,
+    plugins_with_own_line: BTreeMap<String, BTreeSet<String>>,
     /// How many steps were printed. A wait is printed anew after each.
     stage: usize,
     throttle: WaitThrottle,
@@ -46,7 +50,7 @@ impl BatchLines {
         Self {
             operation_count,
             by_plugin: BTreeMap::new(),
-            named_by_obstacle: BTreeMap::new(),
+            plugins_with_own_line: BTreeMap::new(),
             stage: 0,
             throttle: WaitThrottle::without_bars(timeout),
         }
@@ -99,7 +103,8 @@ impl BatchLines {
                 let title = step_title(step);
                 let has_ended_for_all = step.finished_at.is_some() && !open_titles.contains(&title);
                 if has_ended_for_all && operation.printed_steps.insert(index) {
-                    ended.push((title, (describe_shared_result(step), plugin.clone())));
+                    let result_and_plugin = (describe_shared_result(step), plugin.clone());
+                    ended.push((title, result_and_plugin));
                 }
             }
         }
@@ -157,7 +162,7 @@ impl BatchLines {
     /// Returns whether this plugin is one of them.
     fn claim_own_line(&mut self, plugin: &str, obstacle: &str) -> bool {
         let plugins = self
-            .named_by_obstacle
+            .plugins_with_own_line
             .entry(obstacle.to_owned())
             .or_default();
         let has_room = !is_many(plugins.len() + 1);

@@ -2,7 +2,7 @@
 //! went wrong and in which state the nodes are.
 //!
 //! An operation is *partial* if it went on without some nodes (they were *excused*), or could not
-//! restore a configuration. That fails the command too.
+//! restore a configuration (`refused` lists those). That fails the command too.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,8 +23,8 @@ use crate::output::{group_by_key, note, plain_note};
 ///
 /// The operations of a batch roll back together. Those that add no new error share one line.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
-    let possible_causes = views.iter().filter(|view| !has_followed_batch(view));
-    let consequences = views.iter().filter(|view| has_followed_batch(view));
+    let possible_causes = views.iter().filter(|view| !is_caused_by_other_operation(view));
+    let consequences = views.iter().filter(|view| is_caused_by_other_operation(view));
 
     let mut printed_failures = Vec::new();
     let mut also_rolled_back = Vec::new();
@@ -48,7 +48,7 @@ pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome
 }
 
 /// Whether it rolled back only because another operation of the same command failed.
-fn has_followed_batch(view: &OperationView) -> bool {
+fn is_caused_by_other_operation(view: &OperationView) -> bool {
     view.error
         .as_ref()
         .is_some_and(|error| error.code == Code::BATCH_WENT_BACK)
@@ -68,8 +68,8 @@ fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
 
 struct ErrorText<'a> {
     message: &'a str,
-    /// The message without the plugin's name and version. If a batch harms clients, each of its
-    /// plugins reports that, in messages that differ only in those.
+    /// The message without the plugin's name and version. If requests fail after a batch, each of
+    /// its operations reports the same error under its own plugin's name.
     without_release: String,
 }
 
@@ -81,7 +81,7 @@ impl ErrorText<'_> {
 
 fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
-    let own_error = if has_followed_batch(view) {
+    let own_error = if is_caused_by_other_operation(view) {
         None
     } else {
         view.error.as_ref()
@@ -198,10 +198,10 @@ fn print_failures(view: &OperationView) {
         view.plugins.join(" "),
         view.phase.to_lowercase()
     );
-    let is_printed = failures
+    let repeats_node_failure = failures
         .iter()
         .any(|(failure, _)| failure.code == error.code && error.message.ends_with(failure.message));
-    if is_printed {
+    if repeats_node_failure {
         note!("{result}");
     } else {
         note!(
@@ -252,22 +252,18 @@ fn print_aborted_removal(view: &OperationView) {
         .steps_of(StepKind::Restore)
         .map(|step| step.nodes.len() + step.forgotten as usize)
         .sum();
-    // The step `Attach` re-creates the configurations that the removal had deleted.
-    let attach_summary = view
-        .steps_of(StepKind::Attach)
-        .next()
-        .map(|s| s.summary.as_str());
     let nodes = if restored_nodes == 0 {
         "no node had dropped the plugin"
     } else {
         "all nodes have the plugin again"
     };
-    let configs = if view.refused.is_empty() {
-        "no configuration was lost"
-    } else {
-        "see above for its configurations"
+    // The step `Attach` re-creates the configurations that the removal had deleted.
+    let configs = match view.steps_of(StepKind::Attach).next() {
+        Some(attach) => attach.summary.as_str(),
+        None if view.refused.is_empty() => "no configuration was lost",
+        None => "see above for its configurations",
     };
-    note!("↺ aborted: {nodes}; {}.", attach_summary.unwrap_or(configs));
+    note!("↺ aborted: {nodes}; {configs}.");
 }
 
 fn print_leftover_files(client: &Client, view: &OperationView) {

@@ -19,30 +19,23 @@ const MAX_SILENCE: Duration = Duration::from_secs(20);
 pub struct WaitThrottle {
     max_silence: Duration,
     last_line_at: Instant,
-    printed: BTreeSet<PrintedWait>,
+    printed_ordinary_waits: BTreeSet<WaitKey>,
+    /// Each with the name of its node.
+    printed_obstacles: BTreeSet<(WaitKey, String)>,
+    printed_messages: BTreeSet<(WaitKey, String)>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PrintedWait {
+struct WaitKey {
     stage: String,
     reason: Code,
-    detail: Detail,
 }
 
-/// What tells waits of the same stage and reason apart.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Detail {
-    Ordinary,
-    ObstacleOnNode(String),
-    Message(String),
-}
-
-impl PrintedWait {
-    fn new(stage: &str, reason: &Code, detail: Detail) -> Self {
+impl WaitKey {
+    fn new(stage: &str, reason: &Code) -> Self {
         Self {
             stage: stage.to_owned(),
             reason: reason.clone(),
-            detail,
         }
     }
 }
@@ -54,7 +47,9 @@ impl WaitThrottle {
         Self {
             max_silence,
             last_line_at: Instant::now(),
-            printed: BTreeSet::new(),
+            printed_ordinary_waits: BTreeSet::new(),
+            printed_obstacles: BTreeSet::new(),
+            printed_messages: BTreeSet::new(),
         }
     }
 
@@ -72,49 +67,44 @@ impl WaitThrottle {
         self.last_line_at = Instant::now();
     }
 
-    /// Like [`Self::should_print`], but an ordinary wait is printed again if its message changes.
-    pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
-        let reason = Code::parse(&wait.reason);
-        if self.should_print(stage, &reason, &wait.node) {
-            self.record_message(stage, &reason, &wait.message);
-            return true;
-        }
-
-        let ordinary_wait = PrintedWait::new(stage, &reason, Detail::Ordinary);
-        if !self.printed.contains(&ordinary_wait) {
-            // It is an obstacle that was printed before, or an ordinary wait that is not due yet.
-            return false;
-        }
-        let is_new_message = self.record_message(stage, &reason, &wait.message);
-        // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.
-        is_new_message && reason != Code::IN_PROGRESS
-    }
-
-    /// Returns whether the message is new. Digits do not count, because they may be a counter.
-    fn record_message(&mut self, stage: &str, reason: &Code, message: &str) -> bool {
-        let without_digits = message.replace(|c: char| c.is_ascii_digit(), "");
-        self.printed.insert(PrintedWait::new(
-            stage,
-            reason,
-            Detail::Message(without_digits),
-        ))
-    }
-
     /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each
     /// node.
     pub fn should_print(&mut self, stage: &str, reason: &Code, node: &str) -> bool {
+        let key = WaitKey::new(stage, reason);
         if !is_ordinary(reason) {
-            let detail = Detail::ObstacleOnNode(node.to_owned());
-            return self.printed.insert(PrintedWait::new(stage, reason, detail));
+            return self.printed_obstacles.insert((key, node.to_owned()));
         }
-        let is_due = self.last_line_at.elapsed() >= self.max_silence
-            && self
-                .printed
-                .insert(PrintedWait::new(stage, reason, Detail::Ordinary));
-        if is_due {
+        if self.last_line_at.elapsed() < self.max_silence {
+            return false;
+        }
+        let is_new = self.printed_ordinary_waits.insert(key);
+        if is_new {
             self.note_progress();
         }
+        is_new
+    }
+
+    /// Like [`Self::should_print`], but an ordinary wait is printed again if its message changes.
+    pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
+        let reason = Code::parse(&wait.reason);
+        let key = WaitKey::new(stage, &reason);
+        if self.printed_ordinary_waits.contains(&key) {
+            let is_new_message = self.record_message(key, &wait.message);
+            // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.
+            return is_new_message && reason != Code::IN_PROGRESS;
+        }
+
+        let is_due = self.should_print(stage, &reason, &wait.node);
+        if is_due {
+            self.record_message(key, &wait.message);
+        }
         is_due
+    }
+
+    /// Returns whether the message is new. Digits do not count, because they may be a counter.
+    fn record_message(&mut self, key: WaitKey, message: &str) -> bool {
+        let without_digits = message.replace(|c: char| c.is_ascii_digit(), "");
+        self.printed_messages.insert((key, without_digits))
     }
 }
 

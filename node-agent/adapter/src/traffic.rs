@@ -64,6 +64,7 @@ impl Traffic for Kong {
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.traffic.sampler();
         let mut sample = TrafficSample {
+            // Whether this Kong loads a change by a restart instead of a reload.
             restarts: self.must_restart(),
             config_delay_ms: prepared.config_delay_ms(),
             ..TrafficSample::default()
@@ -75,7 +76,7 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
-        let inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
+        let log_inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
         if has_crash_of_present_worker(&sample) {
@@ -83,10 +84,12 @@ impl Traffic for Kong {
         }
 
         let mut readings = self.traffic.gauges();
-        self.add_requests_and_responses(sampler, &mut readings, inputs, master, &mut sample);
+        self.add_requests_and_responses(sampler, &mut readings, log_inputs, master, &mut sample);
 
         // A Kong that serves no clients has no requests, so its count of zero is complete.
-        sample.is_counted |= !has_proxy(&prepared);
+        if !has_proxy(&prepared) {
+            sample.is_counted = true;
+        }
         // Blind spots are facts about HTTP requests that the agent cannot see. Without an HTTP
         // proxy, there are none to report.
         if matches!(prepared.listener(Server::Proxy), Listener::Off) {
@@ -122,12 +125,12 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    /// Combines `inputs`, which come from the logs, with the readings of Kong's APIs.
+    /// Combines what the logs say with nginx's request counter and the last scrape of `/metrics`.
     fn add_requests_and_responses(
         &self,
         sampler: &mut Sampler,
         readings: &mut gauges::Readings,
-        mut inputs: sources::Inputs,
+        log_inputs: sources::Inputs,
         master: i32,
         sample: &mut TrafficSample,
     ) {
@@ -135,8 +138,11 @@ impl Kong {
             readings.on_worker_died();
         }
         readings.drain_into(sample);
-        inputs.counted = readings.take_requests();
-        inputs.scrape = readings.scrape.take();
+        let inputs = sources::Inputs {
+            counted: readings.take_requests(),
+            scrape: readings.scrape.take(),
+            ..log_inputs
+        };
         // The witness asks the operating system whether a silent access log should have lines.
         let witness = witness::System {
             master,
@@ -180,6 +186,7 @@ impl Kong {
 
         sampler.open_logs(self.prefix(), prepared, tree.master.pid);
         sampler.watch_servers(prepared);
+        // Kong loads kctl's plugins through the links in this directory.
         let link_dir = prepared.conf.link_dir(&self.managed_path);
         sampler.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
         sampler.worker_set = Some(current);
@@ -199,6 +206,7 @@ impl Kong {
         sample
             .crashes
             .retain(|crash| !sample.serving.contains(&crash.pid));
+        // These are the processes that the last reload has replaced.
         sample.predecessors = self.state_file.snapshot().replaced;
         sample.memory = sample
             .serving

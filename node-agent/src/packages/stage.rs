@@ -15,7 +15,7 @@
 //! | `Path` | Only the location of files that the user has put on the node |
 //!
 //! A slot's *note* is its metadata file. *Extras* are a release's modules outside the plugin's own
-//! directory.
+//! directory. A *placement* is a release's digest and method, which together identify its slot.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -42,6 +42,8 @@ use super::{Packages, path_method};
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const FILE_OVERHEAD_BYTES: u64 = 4096;
+/// The name by which tests inject a fault into the final rename of a slot.
+const RENAME_STEP: &str = "store.release";
 
 impl Packages {
     /// Checks an artifact and places the release by its method, ready to be enabled. Changes
@@ -161,12 +163,13 @@ impl Packages {
                 }
             }
             Method::Luarocks {
-                tree: Some(tree), ..
+                tree: Some(tree_dir),
+                ..
             } => {
-                let work_dir = self.create_work_dir_for_tree(Path::new(tree))?;
+                let work_dir = self.create_work_dir_for_tree(Path::new(tree_dir))?;
                 let tree = RockTree {
                     extras,
-                    ..self.tree(plugin, Path::new(tree))
+                    ..self.tree(plugin, Path::new(tree_dir))
                 };
                 // Only check that deploying will be possible.
                 tree.check(&work_dir, package).await?;
@@ -181,7 +184,7 @@ impl Packages {
         Ok(note)
     }
 
-    /// Lets LuaRocks fill a tree of the agent's own.
+    /// Lets LuaRocks fill a tree of the agent's own. `make` selects the command `luarocks make`.
     async fn install_privately(
         &self,
         tree: &Path,
@@ -189,7 +192,8 @@ impl Packages {
         make: bool,
     ) -> Result<(), Failure> {
         let work_dir = self.create_private_work_dir()?;
-        if !work_dir.rights.drops_root() {
+        let runs_as_other_user = work_dir.rights.drops_root();
+        if !runs_as_other_user {
             return self.luarocks.install(&work_dir, tree, package, make).await;
         }
         // LuaRocks runs as another user, who must not write to the slot. So copy its result there.
@@ -208,14 +212,14 @@ impl Packages {
     /// `FILES_CHANGED` and those of [`Self::stage`].
     pub async fn deploy(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for (plugin, release) in &wanted.listed {
-            let Some(tree) = release.method.shared_tree() else {
+            let Some(tree_dir) = release.method.shared_tree() else {
                 continue;
             };
-            let work_dir = self.create_work_dir_for_tree(tree)?;
+            let work_dir = self.create_work_dir_for_tree(tree_dir)?;
             let package = self.repack(plugin, release)?;
             let tree = RockTree {
                 extras: extra_paths(&package),
-                ..self.tree(plugin, tree)
+                ..self.tree(plugin, tree_dir)
             };
             tree.deploy(&work_dir, &package, release.method.uses_make())
                 .await?;
@@ -230,11 +234,11 @@ impl Packages {
         release: &ReleaseRef,
     ) -> Result<Package, Failure> {
         let placement = release.placement();
-        let dir = self.staged_dir(plugin, &placement);
-        let root = self.staged_root(plugin, &placement);
+        let plugin_dir = self.staged_dir(plugin, &placement);
+        let lua_root = self.staged_root(plugin, &placement);
         let files_changed =
-            |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
-        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));
+            |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", plugin_dir.display()));
+        let hashes = hash_release(&plugin_dir, plugin, &lua_root, &self.extras(plugin, &placement));
         let (digest, files, extras) = hashes.map_err(|e| files_changed(e.to_string()))?;
         if digest != release.digest {
             return Err(files_changed(format!(
@@ -243,8 +247,8 @@ impl Packages {
             )));
         }
 
-        let files = read_files(&dir, files).map_err(|e| files_changed(e.to_string()))?;
-        let extras = read_files(&root, extras).map_err(|e| files_changed(e.to_string()))?;
+        let files = read_files(&plugin_dir, files).map_err(|e| files_changed(e.to_string()))?;
+        let extras = read_files(&lua_root, extras).map_err(|e| files_changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
         let mut package = package.map_err(|e| files_changed(e.message))?;
         if !release.version.is_empty() {
@@ -351,7 +355,7 @@ fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> i
         sync_all(draft)?;
         durable::sync_directory(method_dir)?;
     }
-    durable::rename("store.release", draft, target)
+    durable::rename(RENAME_STEP, draft, target)
 }
 
 /// The paths in `draft` and the contents of the package's files, without those that

@@ -1,12 +1,13 @@
-//! Wraps the main part of a page, its [`Content`], in the frame that all pages share. With `?live`,
-//! it streams only that part instead.
+//! Wraps the main part of a dashboard page, its [`Content`], in the frame that all pages share.
+//!
+//! A script in the browser keeps the page up to date. It requests the same address with `?live`,
+//! and gets a stream of *fragments*: the main part without the frame.
 
-use axum::response::IntoResponse as _;
 use std::time::Duration;
 
 use askama::Template;
 use axum::http::StatusCode;
-use axum::response::{Html, Response};
+use axum::response::{Html, IntoResponse as _, Response};
 use kctl_shared::fault::Fault;
 
 use super::advice::Advice;
@@ -66,6 +67,7 @@ pub(super) struct Content {
     pub status: StatusCode,
 }
 
+/// An error with its hint. The template calls [`CodeLink`] and [`Advice`].
 #[derive(Template)]
 #[template(path = "fault.html")]
 struct FaultBox<'a> {
@@ -75,7 +77,7 @@ struct FaultBox<'a> {
 #[derive(Template)]
 #[template(path = "main.html")]
 struct Main<'a> {
-    /// Changes with each build of script and style; the page then reloads itself.
+    /// The version of the script and the style sheet. The browser reloads the page if it changes.
     edition: String,
     content: &'a Content,
 }
@@ -156,8 +158,7 @@ fn find_section(path: &str) -> &'static str {
         .map_or("", |(_, address)| address)
 }
 
-/// Responds with the whole page. Its script then requests the same address with `?live`, and gets a
-/// stream of the main part.
+/// Responds with the whole page, or to `?live` with a stream of its main part.
 pub(super) async fn show(request: PageRequest, mut page: impl Page) -> Response {
     if request.query.live.is_some() {
         return stream_main_part(request, page);

@@ -40,7 +40,8 @@ async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
     let mut files = read_files_or_report(ctx, &args.files)?;
     let mut changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
     if changes.is_empty() {
-        return apply_only_configs(ctx, &files, &changes, args, None).await;
+        let fingerprint = None;
+        return apply_only_configs(ctx, &files, &changes, args, fingerprint).await;
     }
     let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
     execute(ctx, files, changes, plan, args).await
@@ -53,14 +54,8 @@ async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
 /// fingerprint cannot match, so kctl plans again and compares the two lists of changes.
 async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -> Outcome {
     let saved = saved_plan::load(path)?;
-    let files = Files {
-        request: saved.request.clone(),
-        env_values: saved.env_values.clone(),
-        show_env_values: args.files.show_env_values,
-        failure_note: UNCHANGED,
-        lists_plugins: saved.is_forecast(),
-        ..Files::default()
-    };
+    let files = restore_files(&saved, args);
+    // Start without changes, and add the installs and removals of the plan that are still open.
     let mut changes = PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?;
     saved.restore(&mut changes)?;
     if !saved.is_forecast() {
@@ -75,6 +70,19 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
     execute(ctx, files, changes, plan, args).await
 }
 
+/// Rebuilds from a saved plan what kctl had read from the decK files.
+fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
+    Files {
+        request: saved.request.clone(),
+        env_values: saved.env_values.clone(),
+        show_env_values: args.files.show_env_values,
+        failure_note: UNCHANGED,
+        // Files that list plugins under `_kctl.plugins` are always saved as a forecast.
+        lists_plugins: saved.is_forecast(),
+        ..Files::default()
+    }
+}
+
 /// Whether the saved plan has shown every change of the new one. This skips the plugins that it
 /// has `deferred`: their configurations can be compared only after the install.
 fn has_shown_all_changes(saved: &SavedPlan, new_plan: &Plan) -> bool {
@@ -86,6 +94,7 @@ fn has_shown_all_changes(saved: &SavedPlan, new_plan: &Plan) -> bool {
     covers(&saved.changes, installed_since_review, due_changes)
 }
 
+/// With the `fingerprint` of a saved plan, this fails if Kong has changed since that plan.
 async fn apply_only_configs(
     ctx: &CommandContext,
     files: &Files,
@@ -165,5 +174,7 @@ pub async fn install_and_apply(
         failure_note: ONLY_INSTALLED,
         ..files
     };
-    confirm_and_apply(ctx, files.request.clone(), Some(&files), &flow, watch, None).await
+    let request = files.request.clone();
+    let fingerprint = None;
+    confirm_and_apply(ctx, request, Some(&files), &flow, watch, fingerprint).await
 }

@@ -198,22 +198,7 @@ async fn confirm(
     style: ProgressStyle,
 ) -> Outcome {
     for request in requests {
-        let dry_run = RemoveRequest {
-            dry_run: true,
-            ..request.clone()
-        };
-        let plan = ctx.client.unary(PluginApi::remove, dry_run).await?;
-        show_warnings(style, &plan.warnings);
-        let preview = match plan.preview {
-            Some(preview) => preview,
-            // The leader already has a removal with this request id, and its answer to such a
-            // retry has no preview.
-            None => {
-                ctx.client
-                    .unary(PluginApi::preview_remove, request.clone())
-                    .await?
-            }
-        };
+        let preview = fetch_preview(ctx, request, style).await?;
         write!(
             io::stderr(),
             "{}",
@@ -234,4 +219,28 @@ async fn confirm(
         "the plugin names (separated by spaces)"
     };
     confirmation::require_typed_word(what, &names.join(" "))
+}
+
+/// Sends the removal as a dry run, and prints its warnings. Returns what it would delete.
+async fn fetch_preview(
+    ctx: &CommandContext,
+    request: &RemoveRequest,
+    style: ProgressStyle,
+) -> Outcome<RemovePreview> {
+    let dry_run = RemoveRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let response = ctx.client.unary(PluginApi::remove, dry_run).await?;
+    show_warnings(style, &response.warnings);
+    if let Some(preview) = response.preview {
+        return Ok(preview);
+    }
+
+    // The response has no preview if the leader knows the request id, and takes this for a retry.
+    let preview = ctx
+        .client
+        .unary(PluginApi::preview_remove, request.clone())
+        .await?;
+    Ok(preview)
 }

@@ -101,7 +101,9 @@ fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
 /// Reads a key without a password, as `minisign -G -W` makes it. Its key derivation and its
 /// checksum are all zeros, and the library rejects that checksum.
 fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
-    let bytes = BASE64.decode(text.lines().nth(1)?.trim()).ok()?;
+    // The first line is a comment.
+    let key_line = text.lines().nth(1)?;
+    let bytes = BASE64.decode(key_line.trim()).ok()?;
     // The key begins with its algorithm and its key derivation, and ends with its checksum.
     if !bytes.starts_with(b"Ed\0\0") || !bytes.ends_with(&[0; 32]) {
         return None;
@@ -122,19 +124,16 @@ fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
     let normalized_path: PathBuf = path.components().collect();
-    // `.` and `..` have no name.
+    // `.` and `..` have no name to extend, so their signature is `PLUGIN.minisig` inside them.
     let base_path = if normalized_path.file_name().is_some() {
         normalized_path
     } else {
         path.join(package.plugin.as_str())
     };
-    let instance = options
-        .choice
-        .instance
-        .as_ref()
-        .map(|name| format!(".{name}"))
-        .unwrap_or_default();
-    with_suffix(&base_path, &format!("{instance}.minisig"))
+    match &options.choice.instance {
+        Some(as_name) => with_suffix(&base_path, &format!(".{as_name}.minisig")),
+        None => with_suffix(&base_path, ".minisig"),
+    }
 }
 
 /// Appends `ending` to the file name. `Path::with_extension` would cut off a part of a version, as
@@ -155,12 +154,16 @@ pub fn find_signature(
     source: &Source,
     package: &Package,
 ) -> Result<String, Fault> {
-    let default_path = default_signature_path(source, package);
-    let path = given.unwrap_or(&default_path);
-    if given.is_none() && fs::read_to_string(path).is_err() {
-        return Ok(String::new());
+    if let Some(path) = given {
+        return read_signature(path, package);
     }
-    read_signature(path, package)
+    let default_path = default_signature_path(source, package);
+    let is_readable = fs::read_to_string(&default_path).is_ok();
+    if is_readable {
+        read_signature(&default_path, package)
+    } else {
+        Ok(String::new())
+    }
 }
 
 /// Reads a signature of the package.

@@ -107,10 +107,11 @@ impl Kong {
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
         self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
 
-        // The shortcut is valid only if no other program has edited kong.conf since the plan.
-        if let Some(replacement) = &plan.replacement
+        // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.
+        // That is valid only if no other program has edited kong.conf since the plan.
+        if let Some(path_replacement) = &plan.replacement
             && self.read_conf().is_ok_and(|conf| conf.text == plan.edited)
-            && self.fast_prepare(replacement)
+            && self.fast_prepare(path_replacement)
         {
             return Ok(());
         }
@@ -152,7 +153,8 @@ impl Kong {
         tokio::select! {
             biased;
             result = reload => result,
-            // The reload was sent and only its proof is running, which is safe to drop.
+            // The agent cancels only while the proof runs, which is safe to drop. Kong has got the
+            // signal by then, so this counts as a reload.
             () = self.changes.proof_given_up() => {
                 self.changes.count_reload();
                 let message = "the change was taken back during its proof";
@@ -178,8 +180,8 @@ impl Kong {
         }
 
         if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&plan.prepared) {
-            // During the reload, Kong received a configuration that uses a removed plugin. Retry
-            // later, because the next configuration may not use the plugin.
+            // During the reload, `POST /config` brought a configuration that uses a removed plugin.
+            // Retry later, because the next configuration may not use the plugin.
             return Waiting(failure);
         }
         EnactError::RolledBack(failure)

@@ -8,6 +8,9 @@
 //!
 //! So the agent checks before and after each reload that these configurations use no dropped
 //! plugin. `prepared` is the settings that `kong prepare` last wrote.
+//!
+//! A *scan* asks the Admin API which entities use some plugins. Its result is advice for the user:
+//! which Kubernetes objects to delete, so that a plugin can be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,7 +46,12 @@ impl Kong {
     pub(crate) fn is_posted(&self, prepared: &KongEnv) -> bool {
         prepared.home() == ConfigHome::Posted
             && prepared.listener(Server::Admin) != Listener::Off
-            && self.declarative_file_path(prepared).is_none()
+            && self.lacks_declarative_config(prepared)
+    }
+
+    /// Whether Kong has a declarative configuration neither in a file nor inline in a setting.
+    fn lacks_declarative_config(&self, prepared: &KongEnv) -> bool {
+        self.declarative_file_path(prepared).is_none()
             && matches!(self.declared_string(prepared), Ok(None))
     }
 
@@ -54,7 +62,8 @@ impl Kong {
             .expand_bundled(&prepared.plugins().unwrap_or_default());
         // During an unfinished edit of the list, Kong may run the old or the new names.
         running.extend(self.state_file.snapshot().unproven_names());
-        &running - &prepared.dialect.expand_bundled(names)
+        let after_reload = prepared.dialect.expand_bundled(names);
+        &running - &after_reload
     }
 
     /// Checks that a reload with the list `names` drops no plugin that the posted or cached
@@ -135,7 +144,8 @@ impl Kong {
         prepared: &KongEnv,
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
-        if wanted.unlisted.is_empty() || !self.is_posted(prepared) {
+        let removed_plugins = &wanted.unlisted;
+        if removed_plugins.is_empty() || !self.is_posted(prepared) {
             return Ok(());
         }
         let Some(api) = self.admin_api(prepared) else {
@@ -144,7 +154,7 @@ impl Kong {
 
         // Kong calls a plugin "enabled" if it has a configuration.
         let mut used = api.root().await?.enabled;
-        used.retain(|name| wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
+        used.retain(|name| removed_plugins.iter().any(|plugin| plugin.as_str() == name));
         if used.is_empty() {
             Ok(())
         } else {

@@ -107,19 +107,26 @@ impl Kong {
         let description = self
             .query_plugin(query, plugin.as_str(), Some(tree), QUERY_TIMEOUT)
             .await;
-        let priority = description
-            .ok()
-            .flatten()
-            .and_then(|plugin| plugin["Priority"].as_i64()?.try_into().ok());
+        let priority = match description {
+            Ok(Some(description)) => description["Priority"].as_i64(),
+            Ok(None) | Err(_) => None,
+        };
+        let Some(priority) = priority.and_then(|number| number.try_into().ok()) else {
+            return Priority::Unknown;
+        };
         // A plugin may take its priority from a variable. So the answer is certain only if the
         // query ran with the same variables as Kong.
-        let has_kongs_variables =
-            self.identity().source == Source::Master || supervised::is_supervised();
-        match priority {
-            Some(priority) if has_kongs_variables => Priority::Known(priority),
-            Some(priority) => Priority::Likely(priority),
-            None => Priority::Unknown,
+        if self.knows_kongs_variables() {
+            Priority::Known(priority)
+        } else {
+            Priority::Likely(priority)
         }
+    }
+
+    /// The agent knows Kong's environment if it has read it from the running master process, or if
+    /// `kctl node-agent run` has started both the agent and Kong.
+    fn knows_kongs_variables(&self) -> bool {
+        self.identity().source == Source::Master || supervised::is_supervised()
     }
 
     async fn describe_server(

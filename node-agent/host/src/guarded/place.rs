@@ -13,25 +13,21 @@
 //! `openat2` cannot do this. It can only forbid all links, or those that leave a directory, and
 //! both would reject a kong.conf that is a link.
 
+mod walk;
+
+use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
-use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
-use rustix::fs::{CWD, Mode, OFlags, openat, readlinkat};
-use rustix::io::Errno;
+use rustix::fs::OFlags;
 
 use super::is_same_file;
 use crate::regular_file::{open_regular, path_of, read_all};
 use crate::rights::Rights;
-
-/// The most links that one walk follows. This is the kernel's limit.
-const MAX_LINKS: usize = 40;
-/// Opens a handle to a directory entry itself, without following or reading it.
-const HANDLE_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// A user id and a group id.
 type Owner = (u32, u32);
@@ -79,7 +75,7 @@ impl Place {
     /// # Errors
     /// Those of `open` for its directory.
     pub fn resolve(path: &Path) -> io::Result<Self> {
-        Self::walk(reversed_names(&std::path::absolute(path)?).collect())
+        Self::walk(split_names(&std::path::absolute(path)?))
     }
 
     /// The entry `.` of a directory.
@@ -87,9 +83,8 @@ impl Place {
     /// # Errors
     /// Those of `open`.
     pub fn inside(directory: &Path) -> io::Result<Self> {
-        // Walk `DIRECTORY/.`. The names are in reverse order, so `.` comes first.
-        let mut names = vec![".".into()];
-        names.extend(reversed_names(&std::path::absolute(directory)?));
+        let mut names = split_names(&std::path::absolute(directory)?);
+        names.push_back(".".into());
         Self::walk(names)
     }
 
@@ -106,101 +101,6 @@ impl Place {
         };
         place.check_writable()?;
         Ok(place)
-    }
-
-    /// Resolves a path like the kernel. `remaining_names` is a stack of its names, with the next
-    /// one on top.
-    fn walk(mut remaining_names: Vec<OsString>) -> io::Result<Self> {
-        let mut place = Self::at_root()?;
-        let mut links_followed = 0;
-        // An absolute path begins with the name `/`, so it needs no special case.
-        while let Some(name) = remaining_names.pop() {
-            let entry = match place.open_entry(&name) {
-                // Only the last name may be missing.
-                Err(Errno::NOENT) if remaining_names.is_empty() => {
-                    return Ok(Self { name, ..place });
-                }
-                opened => opened?,
-            };
-            let metadata = entry.metadata()?;
-            if metadata.is_symlink() {
-                links_followed += 1;
-                if links_followed > MAX_LINKS {
-                    return Err(Errno::LOOP.into());
-                }
-                let target = place.read_link(&name, &entry, &metadata)?;
-                remaining_names.extend(reversed_names(&target));
-            } else if remaining_names.is_empty() && name != "/" && name != ".." {
-                // The last name is not entered: a place is a directory and a name in it.
-                return Ok(Self { name, ..place });
-            } else {
-                place.enter(&name, entry, &metadata);
-            }
-        }
-        // The path ended with `/` or `..`, so the place is `.` in the directory entered last.
-        Ok(place)
-    }
-
-    /// The start of every walk. Its path stays empty until the walk enters the name `/`.
-    fn at_root() -> io::Result<Self> {
-        let root = File::from(openat(CWD, "/", HANDLE_FLAGS, Mode::empty())?);
-        Ok(Self {
-            system_owner: root.metadata()?.uid(),
-            directory: Arc::new(root),
-            directory_path: PathBuf::new(),
-            name: ".".into(),
-            foreign_links: Vec::new(),
-            exposures: Vec::new(),
-        })
-    }
-
-    /// Returns the target of a link in this directory, and records the link if it is foreign.
-    fn read_link(&mut self, name: &OsStr, link: &File, metadata: &Metadata) -> io::Result<PathBuf> {
-        if let Some(owner) = self.foreign_owner(metadata) {
-            self.foreign_links.push(ForeignLink {
-                path: self.directory_path.join(name),
-                owner,
-            });
-        }
-        // With an empty name, this reads the very link whose owner was just checked.
-        let target = readlinkat(link, "", Vec::new())?;
-        Ok(OsString::from_vec(target.into_bytes()).into())
-    }
-
-    fn open_entry(&self, name: &OsStr) -> Result<File, Errno> {
-        // Try `O_DIRECTORY` first, because only that triggers an automount.
-        match openat(
-            &self.directory,
-            name,
-            HANDLE_FLAGS | OFlags::DIRECTORY,
-            Mode::empty(),
-        ) {
-            Err(Errno::NOTDIR | Errno::LOOP) => {
-                openat(&self.directory, name, HANDLE_FLAGS, Mode::empty())
-            }
-            opened => opened,
-        }
-        .map(File::from)
-    }
-
-    /// Steps into a directory, and records whether other users can change it.
-    fn enter(&mut self, name: &OsStr, directory: File, metadata: &Metadata) {
-        if name == ".." {
-            self.directory_path.pop();
-        } else if name != "." {
-            self.directory_path.push(name);
-        }
-        self.directory = Arc::new(directory);
-
-        let owner = self.foreign_owner(metadata);
-        let is_exposed_by_mode =
-            is_writable_by_others(metadata) && rustix::process::geteuid().is_root();
-        if owner.is_some() || is_exposed_by_mode {
-            self.exposures.push(Exposure {
-                directory: self.directory_path.clone(),
-                owner,
-            });
-        }
     }
 
     /// The file's owner, if that is not root while this process is.
@@ -396,28 +296,15 @@ impl Place {
     }
 }
 
-/// Whether the mode of a directory lets other users replace root's files in it.
-fn is_writable_by_others(metadata: &Metadata) -> bool {
-    // Members of root's own group do not count as other users.
-    let write_bits = if metadata.gid() == 0 {
-        libc::S_IWOTH
-    } else {
-        libc::S_IWOTH | libc::S_IWGRP
-    };
-    // In a sticky directory such as /tmp, users can replace only their own files.
-    let is_sticky = metadata.mode() & libc::S_ISVTX != 0;
-    metadata.mode() & write_bits != 0 && !is_sticky
-}
-
 /// Whether `reader` can open `path`, and gets `file` there.
 fn can_open(reader: &Rights, path: &Path, file: &Metadata) -> bool {
     let metadata = reader.open(path).and_then(|handle| handle.metadata());
     metadata.is_ok_and(|metadata| is_same_file(&metadata, file))
 }
 
-/// The names of a path in reverse order. For an absolute path, the last one is `/`.
-fn reversed_names(path: &Path) -> impl Iterator<Item = OsString> {
-    path.iter().rev().map(OsStr::to_owned)
+/// Splits `/etc/kong` into `/`, `etc` and `kong`.
+fn split_names(path: &Path) -> VecDeque<OsString> {
+    path.iter().map(OsStr::to_owned).collect()
 }
 
 fn denied(why: String) -> io::Error {

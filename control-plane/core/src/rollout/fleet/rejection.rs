@@ -55,11 +55,11 @@ impl RejectReason {
     }
 }
 
-/// Why an agent that connects is not the one that is registered for the node, if so.
+/// Why the leader must reject an agent that connects; `None` accepts it.
 ///
 /// - `nonce`, `boot`: the agent's installation and the number of its start
-/// - `generation`: the number of the spec that the agent follows
-/// - `known_generation`: the newest generation that this leader knows the node followed
+/// - `generation`: the log index of the desired state that the agent has now
+/// - `known_generation`: the newest generation that the node is known to have had
 /// - `connected`: the node already has a stream
 pub fn find_reject_reason(
     state: &ClusterState,
@@ -82,8 +82,8 @@ pub fn find_reject_reason(
     }
 
     // The agent of an unknown node may register.
-    let existing = state.nodes.get(node)?;
-    if existing.nonce != nonce {
+    let registered = state.nodes.get(node)?;
+    if registered.nonce != nonce {
         return Some(RejectReason::Installation);
     }
     if connected {
@@ -92,16 +92,16 @@ pub fn find_reject_reason(
     }
 
     // Start numbers and generations only grow, so a lower one means that the agent has lost state.
-    if boot < existing.boot {
+    if boot < registered.boot {
         return Some(RejectReason::RolledBack);
     }
     if Mutant::OldStateAccepted.is_planted() {
         return None;
     }
 
-    // Generations are log indexes, so they can be compared with the index at which this
-    // installation was accepted. What the node followed before then does not count.
-    let has_reported_since_accepted = known_generation > existing.since.index;
+    // Generations from before the cluster accepted this installation do not count.
+    let accepted_at_index = registered.since.index;
+    let has_reported_since_accepted = known_generation > accepted_at_index;
     let is_behind_own_report = has_reported_since_accepted && generation < known_generation;
     let is_behind_verified_step = has_outdated_state(state, node, generation);
     (is_behind_own_report || is_behind_verified_step).then_some(RejectReason::RolledBack)
@@ -131,7 +131,8 @@ impl RejectedAgent {
             return Err(Fault::new(Code::NODE_ID_IN_USE, message)
                 .hint("stop that agent first, or give one of the two another node id"));
         }
-        // This makes the approval void if another installation is accepted first.
+        // The approval names the log entry that accepted the node's present installation. So it
+        // becomes void if another installation is accepted first.
         let since = Some(known_since(state, &node));
         let change = NodeChange::Readmit {
             nonce: self.nonce,

@@ -2,14 +2,14 @@
 //! certificate authorities.
 //!
 //! `Secure` turns certificates on, and `Require` then rejects callers without credentials. A new
-//! machine *redeems* a join token for its certificate. The command's `key` is the hash of its
-//! request, so that a retry does not count as another use. A token has *ended* once it is revoked
-//! or expired.
+//! machine *redeems* a join token for its certificate. In that command, `id` and `hash` identify the
+//! token. A token has *ended* once it is revoked or expired.
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
+use kctl_shared::name::GroupName;
 use kctl_shared::time::Timestamp;
 
 use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
@@ -31,6 +31,7 @@ pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &Access
     match change {
         AccessChange::RevokeToken { id } => tokens.get(id).is_some_and(|token| token.revoked),
         AccessChange::Require => state.access.required,
+        // `key` is the hash of the machine's request. A retry does not count as another use.
         AccessChange::Redeem { id, key, .. } => {
             tokens.get(id).is_some_and(|token| token.keys.contains(key))
         }
@@ -79,14 +80,12 @@ pub(in crate::state) fn change(
             hash,
             subject,
             installation,
-            key,
+            key: request_hash,
         } => {
             let subject = subject.parse()?;
-            state
-                .access
-                .find(&id, &hash, at.proposed_at)?
-                .ensure_can_certify(state, &subject, &key)?;
-            record_join(state, &id, subject, installation, key);
+            let token = state.access.find(&id, &hash, at.proposed_at)?;
+            token.ensure_can_certify(state, &subject, &request_hash)?;
+            record_join(state, &id, subject, installation, request_hash);
         }
         // A short-lived node, such as a container, uses the token but gets no record of its join.
         AccessChange::RedeemEphemeral {
@@ -94,17 +93,16 @@ pub(in crate::state) fn change(
             hash,
             node,
             group,
-            key,
+            key: request_hash,
         } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
-            // Only the check matters: it fails if the token is for another group.
-            let _limit = token.use_limit_for(&group)?;
-            token.ensure_can_certify(state, &Subject::Node(node), &key)?;
+            ensure_token_is_for_group(token, &group)?;
+            token.ensure_can_certify(state, &Subject::Node(node), &request_hash)?;
             state
                 .access
                 .tokens
                 .entry(id)
-                .and_modify(|token| token.count_use(key));
+                .and_modify(|token| token.count_use(request_hash));
         }
         AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),
         AccessChange::RetireAuthorities => {
@@ -114,6 +112,10 @@ pub(in crate::state) fn change(
         }
     }
     Ok(vec![event])
+}
+
+fn ensure_token_is_for_group(token: &TokenRecord, group: &GroupName) -> Result<(), Rejection> {
+    token.use_limit_for(group).map(drop)
 }
 
 fn token_limit_for(purpose: &TokenPurpose) -> usize {
@@ -224,12 +226,12 @@ fn record_join(
     token_id: &str,
     subject: Subject,
     installation: Option<Digest>,
-    key: Digest,
+    request_hash: Digest,
 ) {
     let Some(token) = state.access.tokens.get_mut(token_id) else {
         return;
     };
-    token.count_use(key);
+    token.count_use(request_hash);
     if let TokenPurpose::Nodes { group, .. } = &token.purpose
         && let Subject::Node(node) = subject
     {

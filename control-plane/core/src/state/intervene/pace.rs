@@ -6,8 +6,8 @@
 //!   after it.
 //!
 //! A *wave* is a step that changes some nodes together, and its *bake* is the time for which they
-//! must then stay healthy. `Operation::churn` is set if the operation has met ephemeral nodes, such
-//! as pods. Those may leave a finished wave, and other nodes then take their place.
+//! must then stay healthy. A *pod* here is any ephemeral node. Pods may leave a finished wave, and
+//! others then take their place.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
@@ -42,7 +42,7 @@ pub(super) fn pause(
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
-    let Some(hold) = operation.interventions.hold.clone() else {
+    let Some(pause) = operation.interventions.hold.clone() else {
         return Err(rejection_with_status_hint(
             id,
             Code::OPERATION_NOT_PAUSED,
@@ -53,7 +53,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
 
     let operation = operation_mut(state, id)?;
     // Without an approval, the policy would pause the operation again at once.
-    if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
+    if matches!(pause.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
         approve_current_step(operation);
     }
     unpause(operation);
@@ -86,10 +86,10 @@ fn has_too_many_failures(operation: &Operation, step: &Step) -> bool {
 pub(super) fn promote(
     state: &mut ClusterState,
     id: &OperationId,
-    step: usize,
+    step_index: usize,
 ) -> Result<(), Rejection> {
-    let operation = operation_at_step(state, id, step)?;
-    if !can_promote(operation, step) {
+    let operation = operation_at_step(state, id, step_index)?;
+    if !can_promote(operation, step_index) {
         let message = format!("operation {id} is not waiting after a wave");
         return Err(rejection_with_status_hint(
             id,
@@ -124,7 +124,7 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
 /// Whether all nodes of the wave have a result. A pod may enter a finished wave during its pause,
 /// and gets no result until the pause ends. So among pods, a paused wave counts as finished.
 fn is_wave_finished(operation: &Operation, wave: &Step) -> bool {
-    let may_have_new_pods = operation.churn.is_some() && operation.phase == Phase::Paused;
+    let may_have_new_pods = has_met_pods(operation) && operation.phase == Phase::Paused;
     may_have_new_pods || !wave.has_open_nodes()
 }
 
@@ -141,6 +141,10 @@ fn were_wave_nodes_replaced(operation: &Operation) -> bool {
     let Some(step) = operation.current_step() else {
         return false;
     };
-    let is_wave_among_pods = operation.churn.is_some() && step.kind == StepKind::Enable;
+    let is_wave_among_pods = has_met_pods(operation) && step.kind == StepKind::Enable;
     is_wave_among_pods && !step.has_verified_nodes() && step.has_open_nodes()
+}
+
+fn has_met_pods(operation: &Operation) -> bool {
+    operation.churn.is_some()
 }

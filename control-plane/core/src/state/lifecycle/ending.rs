@@ -23,7 +23,7 @@ use crate::state::rejections::outdated;
 use crate::state::{catalogue, configs, history, leftovers, progress};
 
 /// Ends an operation whose steps are all over. `unserved` are the plugin's configurations that Kong
-/// does not serve, by id, each with the reason.
+/// does not serve, by id, each with the reason. The result lists them as `refused`.
 pub(in crate::state) fn finish(
     state: &mut ClusterState,
     at: LogStamp,
@@ -65,6 +65,7 @@ pub(in crate::state) fn end(
     if let Some(operation) = state.operations.get_mut(id) {
         operation.phase = phase;
         operation.finished_at = Some(at.proposed_at);
+        // No node may change Kong's entities for this operation any more.
         operation.applier = None;
         // Probes are the user's test requests, and may carry credentials.
         operation.policy.probes.iter_mut().for_each(Probe::redact);
@@ -73,6 +74,7 @@ pub(in crate::state) fn end(
     state.ended.push(id.to_owned());
 
     if operation.policy.rehearsal_only {
+        // The release of a dry run stays only if something else uses it.
         catalogue::drop_if_replaceable(state, &operation.release);
     } else {
         catalogue::drop_unused_releases(state, &operation.plugin);
@@ -163,8 +165,8 @@ fn forget_oldest_operations(state: &mut ClusterState) {
 
 /// Drops the details of operations that ended long ago. Calling it again changes nothing.
 pub(in crate::state) fn forget_details(state: &mut ClusterState) {
-    let old = state.ended.len().saturating_sub(DETAILED_OPERATIONS);
-    for id in &state.ended[..old] {
+    let old_count = state.ended.len().saturating_sub(DETAILED_OPERATIONS);
+    for id in &state.ended[..old_count] {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.forget_details();
         }

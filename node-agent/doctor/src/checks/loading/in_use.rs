@@ -26,17 +26,21 @@ pub(super) fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Whether the running Kong loads a plugin that its list does not name, such as a bundled one that
-/// kctl does not know.
+/// kctl does not know. `lists_bundled` says that the next start loads bundled plugins too.
 fn is_loaded_implicitly(facts: &Facts, name: &str, lists_bundled: bool) -> bool {
     // This is the Admin API's answer to `GET /`.
     let Some(root) = facts.root() else {
         return false;
     };
-    let shows_its_list = root.configured_plugins.is_some();
-    shows_its_list && root.loads_implicitly(name, lists_bundled)
+    // Trust only a Kong that reports the `plugins` setting with which it was started.
+    if root.configured_plugins.is_none() {
+        return false;
+    }
+    root.loads_implicitly(name, lists_bundled)
 }
 
-/// Quotes the list of plugins: from the last `kong prepare` unless it comes from this kong.conf.
+/// Quotes the list of plugins from kong.conf. If Kong takes its list from a variable or another
+/// file, quotes the list that the last `kong prepare` has written.
 fn describe_list(facts: &Facts) -> String {
     match (origin(facts), facts.conf(), facts.prepared()) {
         (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
@@ -144,7 +148,7 @@ pub(super) fn check_declarative_config(facts: &Facts) -> Option<Finding> {
     if let Some(name) = find_plugin_name(&failure.message)
         && failure.message.contains(phrases::NOT_ENABLED)
     {
-        // `check_used_plugins` has reported it then.
+        // Do not repeat a finding of `check_used_plugins`.
         if facts.in_use().is_some_and(|used| used.contains(&name)) {
             return None;
         }

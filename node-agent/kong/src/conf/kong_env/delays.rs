@@ -2,6 +2,12 @@
 //!
 //! With a database, a node first notices the change by polling, and then each worker rebuilds its
 //! plugins. `home()` tells where a Kong keeps its entities.
+//!
+//! ```text
+//! write            node notices          workers rebuild       margin ends
+//!   |---- poll_ms ----|---------------- rebuild_ms ----------------|
+//!   |----------- config_delay_ms ------------|
+//! ```
 
 use std::time::Duration;
 
@@ -48,10 +54,9 @@ impl KongEnv {
         if self.role() == KongRole::ControlPlane {
             return 0;
         }
-        // After it loads a declarative file, the agent has already waited until the workers are
-        // idle again. That is enough, unless they poll: then an idle one may not have seen the
-        // change yet.
-        if self.home() == ConfigHome::File && !self.polls_for_worker_events() {
+        // The agent loads a declarative file itself, and waits until the workers are idle again.
+        // If they learn of changes at once, they have rebuilt by then.
+        if self.home() == ConfigHome::File && self.notifies_workers_at_once() {
             return 0;
         }
         self.config_delay_ms()
@@ -59,9 +64,10 @@ impl KongEnv {
             .saturating_add(REBUILD_MARGIN_MS)
     }
 
-    fn polls_for_worker_events(&self) -> bool {
-        self.dialect.version.major_minor() < (3, 0)
-            || matches!(self.get("legacy_worker_events"), Some("on" | "true"))
+    /// Since Kong 3.0, events are pushed to the workers. Before, each worker polled for them.
+    fn notifies_workers_at_once(&self) -> bool {
+        let has_legacy_events = matches!(self.get("legacy_worker_events"), Some("on" | "true"));
+        self.dialect.version.major_minor() >= (3, 0) && !has_legacy_events
     }
 
     /// Milliseconds for which a reloaded Kong may still see a deleted entity. It reads the database

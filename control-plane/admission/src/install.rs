@@ -39,6 +39,7 @@ pub(super) fn install_revision(
     undo_to: Option<u32>,
 ) -> Result<Decision, Fault> {
     let state = sources.state;
+    // Parse the fields that every request for a change has, such as plugin, group and target.
     let mut change = operation_request!(OperationKind::Install, request);
 
     // Recognize a retry first: the operation that it started would make the plugin look busy.
@@ -53,6 +54,7 @@ pub(super) fn install_revision(
     // Options that the request leaves out are inherited from the installed release.
     let plugin_record = state.plugin(&change.group, &change.plugin);
     let previous = plugin_record.and_then(Plugin::installed);
+    // A release in Go has an executable for each of these processors. One in Lua has none.
     let architectures = executables::architectures_of(state, &digest, request);
     let method = choose_method(request, previous, &digest, &architectures)?;
     let set_nginx = request
@@ -88,22 +90,33 @@ pub(super) fn install_revision(
             runbook::install(state, &order::canaries_first(sources, nodes), waves)
         })?;
     operation.undo_to = undo_to;
-    copy_flags(state, request, &mut operation);
+    complete_operation(sources, request, &architectures, &mut operation)?;
+    Ok(Decision::Start(operation))
+}
+
+/// Applies the request's remaining options, checks the target nodes, and plans the rehearsal.
+fn complete_operation(
+    sources: ViewSources<'_>,
+    request: &v1::InstallRequest,
+    architectures: &[Architecture],
+    operation: &mut Operation,
+) -> Result<(), Fault> {
+    copy_flags(sources.state, request, operation);
     // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
         sources,
-        &mut operation,
+        operation,
         &request.policy.clone().unwrap_or_default(),
     )?;
 
-    check_target_nodes(sources, &operation, request, &architectures)?;
+    check_target_nodes(sources, operation, request, architectures)?;
     // A *rehearsal* sends test requests through the release in a temporary Kong. With `rehearse`,
     // the operation does only that.
-    operation.rehearsal = rehearsal::decide(sources, &operation);
+    operation.rehearsal = rehearsal::decide(sources, operation);
     if request.rehearse {
-        rehearsal::reduce_to_rehearsal(sources, &mut operation, request.dry_run)?;
+        rehearsal::reduce_to_rehearsal(sources, operation, request.dry_run)?;
     }
-    Ok(Decision::Start(operation))
+    Ok(())
 }
 
 /// Checks that no operation is changing the plugin, and that the release meets the group's demands

@@ -4,7 +4,7 @@
 //!
 //! A *rehearsal* sends the same requests through the former and the new release, in temporary
 //! (*scratch*) Kongs on one node. It is part of the *preflight*, the step that tests a release.
-//! Members store it from feature level 5.
+//! It needs feature level 5, because older members of the control plane cannot store it.
 
 use kctl_core::rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_core::rollout::runbook;
@@ -16,11 +16,11 @@ use kctl_views::ViewSources;
 
 use crate::Decision;
 
-/// The state in which the operation's rehearsal starts; `None` if no user would expect one.
+/// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user sees.
+/// Returns `None` if rehearsals do not apply to the operation, as for a first install.
 pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
     let policy = &operation.policy;
-    // The traffic check is not enforced with `--no-traffic-check`, nor when leaving a
-    // release that does harm.
+    // False with `--no-traffic-check`, and when the install replaces a release that harms traffic.
     let is_checked_on_traffic = policy.traffic == TrafficCheck::Enforce;
     let is_undo = operation.undo_to.is_some();
     let is_expected = is_checked_on_traffic && !is_undo && replaces_other_code(sources, operation);
@@ -134,7 +134,7 @@ fn cannot_rehearse(operation: &Operation, reason: &str) -> Fault {
 }
 
 /// Moves the dry runs of a command for several plugins to one node, if any node can rehearse them
-/// all. Releases may fail only together.
+/// all. That also finds the failures that occur only when the new releases run together.
 pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
     let dry_runs: Vec<_> = decisions
         .iter_mut()
@@ -144,7 +144,7 @@ pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
         })
         .collect();
     // The loop changes each operation while it reads the others.
-    let copies: Vec<_> = dry_runs.iter().map(|part| Operation::clone(part)).collect();
+    let copies: Vec<_> = dry_runs.iter().map(|run| Operation::clone(run)).collect();
     for operation in dry_runs {
         let siblings: Vec<_> = copies
             .iter()
@@ -156,6 +156,7 @@ pub fn gather_dry_runs(sources: ViewSources<'_>, decisions: &mut [Decision]) {
             .staying_nodes_of(&group)
             .map(|(node, _)| node)
             .filter(|node| operation.target.includes(node));
+        // `choose_node` prefers a node that can rehearse the siblings too.
         let choice = choose_node(
             sources.state,
             sources.fleet,

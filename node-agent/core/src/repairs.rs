@@ -29,7 +29,8 @@ pub struct Repairs {
     last_fault_at: Timestamp,
     /// Whether Kong lacked its database at the last observation.
     lacked_database: bool,
-    /// The newest grant of the spec. An operation and `kctl node reconcile` bring a newer one.
+    /// The newest grant in the node's desired state (its *spec*). An operation and
+    /// `kctl node reconcile` bring a newer one.
     grant: Option<Grant>,
 }
 
@@ -112,23 +113,26 @@ fn describe_fault(
     observed: &NodeObservation,
     proof_failure: Option<Failure>,
 ) -> Option<String> {
-    let plugin = spec
+    let broken_plugin = spec
         .plugins
         .iter()
-        .find(|(plugin, spec)| reconcile::needs_repair(plugin, spec, observed));
-    let plugin = plugin.map(|(plugin, _)| plugin);
-    if plugin.is_none() && !observed.rollback_due {
+        .find(|(plugin, desired)| reconcile::needs_repair(plugin, desired, observed));
+    let needs_repair = broken_plugin.is_some() || observed.rollback_due;
+    if !needs_repair {
         return None;
     }
-    Some(match (proof_failure, plugin) {
-        (Some(failure), _) => failure.message,
-        (None, Some(plugin)) if observed.tainted.contains(plugin) => {
-            format!("something keeps changing the files of {plugin}")
-        }
-        (None, Some(plugin)) => {
-            format!("Kong's configuration does not stay as it should be for {plugin}")
-        }
-        (None, None) => "the previous configuration is not restored".into(),
+    if let Some(failure) = proof_failure {
+        return Some(failure.message);
+    }
+    let Some((plugin, _)) = broken_plugin else {
+        // Only the rollback is due.
+        return Some("the previous configuration is not restored".into());
+    };
+    let were_files_changed = observed.tainted.contains(plugin);
+    Some(if were_files_changed {
+        format!("something keeps changing the files of {plugin}")
+    } else {
+        format!("Kong's configuration does not stay as it should be for {plugin}")
     })
 }
 

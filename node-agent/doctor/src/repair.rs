@@ -45,7 +45,8 @@ const OLD_WORKER_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Migrations may take so many times as long as another of Kong's commands.
 const MIGRATION_TIME_FACTOR: u32 = 5;
-/// How many plugins may be left out, because a corrected line lists them and they do not load.
+/// Correcting a line that Kong has ignored, such as `plugin = a,b`, may enable plugins that the node
+/// lacks. At most this many of them are taken off the list again.
 const MAX_LEFT_OUT: usize = 5;
 
 /// Carries out the repairs of `findings`; `migrate` permits the one that changes the database.
@@ -114,9 +115,9 @@ impl<'a> Repairer<'a> {
         let cli = location.cli(&facts.prefix);
         cli.check_can_read(&location.conf)?;
         file.check_readable_by(|| cli.identity.clone())?;
-        let env = prepared_env(Ok(&file), facts).ok();
+        let settings_in_prefix = prepared_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
-        let environment = env
+        let environment = settings_in_prefix
             .as_ref()
             .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
@@ -276,6 +277,7 @@ impl<'a> Repairer<'a> {
                     link_dir: self.file.conf.link_dir(&self.managed_path),
                     ..WantedPlugins::default()
                 };
+                // The closure discards the reports of progress.
                 kong.roll_back(&previous, &|_| {}).await
             }
         }
@@ -319,19 +321,22 @@ fn choose_backup_dir() -> Result<PathBuf, Failure> {
     }
 
     let uid = rustix::process::geteuid().as_raw();
-    if let Some(home) = std::env::var_os("XDG_STATE_HOME")
-        .map(PathBuf::from)
-        .filter(|home| guarded::find_exposure(home).is_none())
-    {
-        return Ok(home.join("kctl/backup"));
+    if let Some(home) = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from) {
+        let others_can_change_it = guarded::find_exposure(&home).is_some();
+        if !others_can_change_it {
+            return Ok(home.join("kctl/backup"));
+        }
     }
+    make_temporary_backup_dir(&std::env::temp_dir(), uid)
+}
 
+/// Creates `kctl-backup-UID` in the temporary directory, or else a folder with a random name.
+fn make_temporary_backup_dir(temp_dir: &Path, uid: u32) -> Result<PathBuf, Failure> {
     // Any user can take this name first, so check who owns the directory.
-    let usual = std::env::temp_dir().join(format!("kctl-backup-{uid}"));
-    if make_directories(&usual)
-        .and_then(|()| fs::symlink_metadata(&usual))
-        .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid)
-    {
+    let usual = temp_dir.join(format!("kctl-backup-{uid}"));
+    let metadata = make_directories(&usual).and_then(|()| fs::symlink_metadata(&usual));
+    let is_own_directory = metadata.is_ok_and(|entry| entry.is_dir() && entry.uid() == uid);
+    if is_own_directory {
         return Ok(usual);
     }
     let other = tempfile::TempDir::with_prefix("kctl-backup-");

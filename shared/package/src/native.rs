@@ -1,4 +1,5 @@
-//! Compiled libraries in a release in Lua.
+//! Makes the compiled libraries (`.so`) of a Lua plugin loadable, and finds those that are built for
+//! the wrong machine (*foreign*). A library is a C module for `require`, or is made for LuaJIT's FFI.
 //!
 //! Lua finds a C module through `lua_package_cpath`, which some of Kong's commands ignore. So each
 //! C module `a/b.so` gets a *loader* `a/b.lua`. That works wherever the release's Lua is found, and
@@ -47,7 +48,8 @@ pub fn add_loaders(mut package: Package) -> Result<Package, Fault> {
     Ok(package)
 }
 
-/// Adds a file by its path below a Lua root.
+/// Adds a file by its path on the Lua path, such as `a/b.lua`. A package keeps the files outside
+/// `kong/plugins/NAME` in a separate list, its `extras`.
 fn add_installed_file(package: Package, path: String, bytes: Vec<u8>) -> Result<Package, Fault> {
     let plugin_dir = full_path(&package.plugin, "");
     if let Some(own_path) = path.strip_prefix(&plugin_dir) {
@@ -140,9 +142,11 @@ pub fn find_foreign_module(package: &Package, architecture: &str) -> Option<Libr
 /// Like [`find_foreign_module`], but also finds a library for FFI that would fail. A plugin may
 /// choose among several builds of those, so one library for `architecture` is enough.
 pub fn find_foreign_library(package: &Package, architecture: &str) -> Option<Library> {
-    if list_libraries(package).any(|library| library.built_for == architecture) {
+    let has_matching_build = list_libraries(package).any(|library| library.built_for == architecture);
+    if has_matching_build {
         find_foreign_module(package, architecture)
     } else {
+        // Every library is foreign, so report the first.
         list_libraries(package).next()
     }
 }

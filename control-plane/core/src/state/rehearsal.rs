@@ -13,7 +13,7 @@ use kctl_shared::rehearsal::RehearsalReport;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
-use super::operation::{Operation, Rehearsal, Rehearser, StepKind, Verdict};
+use super::operation::{Operation, Rehearsal, Rehearser, Step, StepKind, Verdict};
 use super::progress::{
     ensure_step_may_run, grant_step, operation_at_step, operation_mut, superseded,
 };
@@ -31,15 +31,8 @@ pub(super) fn assign(
     if !unfinished_rehearsal(operation, step)?.needs_node(preflight) {
         return Err(superseded(id, "another node rehearses it"));
     }
-    // The node must not have begun its preflight, or must have passed it.
-    let is_free = preflight
-        .nodes
-        .get(&node)
-        .is_some_and(|entry| match &entry.verdict {
-            None => entry.grant.is_none(),
-            Some(verdict) => *verdict == Verdict::Verified,
-        });
-    if !is_free || state.is_held(&node) {
+    let is_on_hold = state.is_held(&node);
+    if is_on_hold || !is_free_to_rehearse(preflight, &node) {
         return Err(superseded(id, &format!("node {node} cannot rehearse it")));
     }
     ensure_step_may_run(state, operation, step)?;
@@ -55,6 +48,17 @@ pub(super) fn assign(
         grant: at.grant(),
     }));
     grant_step(state, at, id, step, vec![node])
+}
+
+/// Whether the node has not begun its preflight yet, or has passed it.
+fn is_free_to_rehearse(preflight: &Step, node: &NodeId) -> bool {
+    let Some(entry) = preflight.nodes.get(node) else {
+        return false;
+    };
+    match &entry.verdict {
+        None => entry.grant.is_none(),
+        Some(verdict) => *verdict == Verdict::Verified,
+    }
 }
 
 /// Stores the report. `rehearser` is `None` if the leader found no node that could rehearse.
@@ -77,7 +81,8 @@ pub(super) fn conclude(
     }
 
     operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
-    // Mark the specs as changed: a rehearser that has dropped out may lose its task now.
+    // A new generation says that the desired state of a node has changed: a rehearser that has
+    // dropped out of the step may have been asked to rehearse until now.
     state.generation = at.index;
     Ok(vec![Event::RehearsalConcluded {
         operation: id.clone(),

@@ -16,6 +16,7 @@ use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{DeclaredObject, ScopeKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use serde_json::Value;
 
@@ -28,8 +29,8 @@ impl Api {
         &self,
         request: v1::ForecastRequest,
     ) -> Result<v1::ConfigForecast, Fault> {
-        let configs = request.configs.unwrap_or_default();
-        let group = parse_allowed_group(&configs.group)?;
+        let change = request.configs.unwrap_or_default();
+        let group = parse_allowed_group(&change.group)?;
         let assumptions = Assumptions {
             schemas: request
                 .schemas
@@ -42,23 +43,17 @@ impl Api {
                 .map(parse_object)
                 .collect::<Result<_, _>>()?,
         };
+        // The agent only compares, and need not list all configurations in Kong.
         let no_listing = None;
         let compared = self
-            .compare_assuming(group, parse_change(&configs)?, no_listing, assumptions)
+            .compare_assuming(group, parse_change(&change)?, no_listing, assumptions)
             .await?;
 
-        let requested_ids = find_requested_ids(&compared, configs.configs.len());
+        let requested_ids = find_requested_ids(&compared, change.configs.len());
         let forecast = &compared.answer.forecast;
         Ok(v1::ConfigForecast {
             comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
-            with_secret_fields: self.consensus.with_state(|state| {
-                let group = state.groups.get(&compared.group);
-                group
-                    .iter()
-                    .flat_map(|group| group.configs.secrets.keys())
-                    .map(ToString::to_string)
-                    .collect()
-            }),
+            with_secret_fields: list_plugins_with_secret_fields(self, &compared.group),
             awaited: forecast.awaited.clone(),
             inherited: forecast
                 .inherited
@@ -72,10 +67,22 @@ impl Api {
     }
 }
 
+/// The plugins for which the group declares secret fields that their schemas do not mark.
+fn list_plugins_with_secret_fields(api: &Api, group: &GroupName) -> Vec<String> {
+    api.consensus.with_state(|state| {
+        let Some(group) = state.groups.get(group) else {
+            return Vec::new();
+        };
+        let plugins = group.configs.secrets.keys();
+        plugins.map(ToString::to_string).collect()
+    })
+}
+
 /// The ids of the configurations that the request describes or changes.
 fn find_requested_ids(compared: &ComparedRequest, entry_count: usize) -> BTreeSet<&String> {
     let comparison = &compared.answer.comparison;
-    // `ids` is keyed by the position of an entry, and those of the request come first.
+    // The agent compares one list: the request's `entry_count` configurations, then the stored ones.
+    // `ids` maps a position in that list to the configuration's id.
     let described_ids = comparison.ids.range(..entry_count).map(|(_, id)| id);
     let changed_ids = comparison.changes.iter().map(|change| &change.id);
     described_ids.chain(changed_ids).collect()
@@ -85,6 +92,7 @@ fn inherited_view(
     config: &InheritedConfig,
     requested_ids: &BTreeSet<&String>,
 ) -> v1::InheritedConfig {
+    // The values for which the assumed schema has no field are shown as changes to `null`.
     let dropped = config
         .dropped
         .iter()

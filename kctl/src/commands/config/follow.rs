@@ -43,7 +43,8 @@ pub async fn wait_and_print(
     }
 
     report.revision = Some(revision);
-    show_warnings(flow.progress, &report.describe_unlisted());
+    let plugins_missing_from_files = report.describe_unlisted();
+    show_warnings(flow.progress, &plugins_missing_from_files);
     let name = format!("config/{revision}");
     if flow.detach {
         return ctx.printer.print_report(&inline_json(&report), &name, || {
@@ -194,18 +195,21 @@ fn describe_result(
     } else {
         "▲"
     };
-    // `checked` describes the result of the watch, and is empty if there was no complete watch.
-    let checked = match own_revision.checked.as_str() {
-        "" if newest.number == revision => "not checked (a member runs an older kctl)",
-        "" => "not checked (a newer revision came during the watch)",
-        checked => checked,
+    let has_watch_result = !own_revision.checked.is_empty();
+    let was_superseded = newest.number != revision;
+    let traffic = if has_watch_result {
+        own_revision.checked.as_str()
+    } else if was_superseded {
+        "not checked (a newer revision came during the watch)"
+    } else {
+        "not checked (a member runs an older kctl)"
     };
     let undo = format!(
         "   undo: {}",
         SuggestedCommand::new("config undo").group(group)
     );
     format!(
-        "{mark} Kong has revision {revision}: {}.{undo}\n  Traffic: {checked}.\n",
+        "{mark} Kong has revision {revision}: {}.{undo}\n  Traffic: {traffic}.\n",
         newest.summary
     )
 }

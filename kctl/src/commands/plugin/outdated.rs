@@ -28,17 +28,15 @@ struct OutdatedPlugin {
     newest: String,
     rock: String,
     server: String,
-    /// The version that the plugin is pinned to; else empty.
+    /// The version that `kctl plugin pin` holds the plugin at; else empty.
     pinned: String,
 }
 
 pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
-    plugins.retain(|plugin| {
-        args.group
-            .as_ref()
-            .is_none_or(|group| *group == plugin.group)
-    });
+    if let Some(group) = &args.group {
+        plugins.retain(|plugin| *group == plugin.group);
+    }
 
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let mut rows = Vec::new();
@@ -82,32 +80,33 @@ pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     first_error.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
-/// Finds the rock of a plugin: the recorded one, else one with a usual name. Also makes `servers`
-/// take that rock from its original server.
+/// Finds the rock of a plugin: the recorded one, else one named after the plugin. Also makes
+/// `servers` take that rock from its original server.
 pub(super) async fn find_origin(
     plugin: &PluginView,
     servers: &mut Servers,
 ) -> Result<RockOrigin, Fault> {
-    let name = &plugin.name;
-    // The origin that an earlier call has pinned must not apply to this plugin.
+    // An earlier call may have tied a rock to another plugin's server. Undo that first.
     servers.forget_origins();
-    let is_installed = true;
     let origin = match &plugin.origin {
         Some(origin) => origin.clone(),
-        None => servers
-            .find_rock_for_plugin(name, is_installed)
-            .await?
-            .ok_or_else(|| {
-                let message = format!(
-                    "{name} was not installed by name, \
-                     and no server of --rocks-server has a rock of its name"
-                );
-                Fault::new(Code::ROCK_NOT_FOUND, message)
-                    .hint("name its server, or install its rock: kctl plugin install ROCK")
-            })?,
+        None => find_rock_by_name(&plugin.name, servers).await?,
     };
     servers.pin_to_origin(&origin)?;
     Ok(origin)
+}
+
+async fn find_rock_by_name(name: &str, servers: &mut Servers) -> Result<RockOrigin, Fault> {
+    let is_installed = true;
+    let rock = servers.find_rock_for_plugin(name, is_installed).await?;
+    rock.ok_or_else(|| {
+        let message = format!(
+            "{name} was not installed by name, \
+             and no server of --rocks-server has a rock of its name"
+        );
+        Fault::new(Code::ROCK_NOT_FOUND, message)
+            .hint("name its server, or install its rock: kctl plugin install ROCK")
+    })
 }
 
 async fn find_newest(plugin: &PluginView, servers: &mut Servers) -> Result<Offer, Fault> {
@@ -129,9 +128,9 @@ pub(super) fn compare_with_installed(offered: &RockVersion, plugin: &PluginView)
 /// Chooses the version of the new release. The rocks `1.0-0` and `1.0-1` would both become the
 /// release `1.0`, so an upgrade between them uses the full `1.0-1`.
 pub(super) fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView) -> &'a str {
-    let is_taken =
+    let is_only_revision_newer =
         offered.release() == plugin.version && compare_with_installed(offered, plugin).is_gt();
-    if is_taken {
+    if is_only_revision_newer {
         offered.as_str()
     } else {
         offered.release()

@@ -40,10 +40,9 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Option<PathReplacement> {
-        let link_dir_of =
-            |conf: &NodeConf| Some(format!("{}/", conf.link_dir(&self.managed_path)?.to_str()?));
-        let from = link_dir_of(&prepared.conf)?;
-        let to = link_dir_of(&NodeConf::parse(edited, prepared.dialect.grammar).ok()?)?;
+        let from = self.link_dir_with_slash(&prepared.conf)?;
+        let edited_conf = NodeConf::parse(edited, prepared.dialect.grammar).ok()?;
+        let to = self.link_dir_with_slash(&edited_conf)?;
 
         let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
@@ -65,6 +64,12 @@ impl Kong {
         self.nginx_accepts(prepared, tree)
             .await
             .then_some(PathReplacement { from, to })
+    }
+
+    /// The link directory on the Lua path of `conf`. The slash keeps `gen/1` from matching `gen/12`.
+    fn link_dir_with_slash(&self, conf: &NodeConf) -> Option<String> {
+        let link_dir = conf.link_dir(&self.managed_path)?;
+        Some(format!("{}/", link_dir.to_str()?))
     }
 
     /// Whether the prepared files come from the current kong.conf and the installed Kong.
@@ -89,12 +94,16 @@ impl Kong {
     /// Points the prepared files at another link directory. Returns true only if both the nginx
     /// configuration and `.kong_env` name the new directory afterwards.
     pub(super) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
-        self.edit_prepared(replacement)
-            && kong_env::rendered_lua_path(self.prefix())
-                .is_some_and(|path| path.contains(&replacement.to))
-            && self
-                .read_prepared()
-                .is_ok_and(|prepared| prepared.lua_path().contains(&replacement.to))
+        if !self.edit_prepared(replacement) {
+            return false;
+        }
+        let nginx_has_new_dir = kong_env::rendered_lua_path(self.prefix())
+            .is_some_and(|path| path.contains(&replacement.to));
+        if !nginx_has_new_dir {
+            return false;
+        }
+        self.read_prepared()
+            .is_ok_and(|prepared| prepared.lua_path().contains(&replacement.to))
     }
 
     /// Replaces a directory in the prepared files, and returns whether they could be written.
@@ -115,7 +124,7 @@ impl Kong {
         }
         fault_point(STEP, "rendered")?;
 
-        // This file is last, because it tells what the prefix is prepared for.
+        // `.kong_env` is last, because it tells what the prefix is prepared for.
         replacement.apply_to(&self.prepared_path())?;
         fault_point(STEP, "done")
     }
@@ -140,6 +149,7 @@ impl PathReplacement {
             return Ok(());
         }
 
+        // `pinned` leads through the open directory, so no link can be swapped in on the way.
         kctl_net::file::replace(&place.pinned(), 0o600, |file| {
             copy_access(&metadata, file)?;
             file.write_all(text.replace(&self.from, &self.to).as_bytes())

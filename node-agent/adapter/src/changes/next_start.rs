@@ -1,7 +1,8 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
 //!
-//! This file has the preflight for such a change. A scratch Kong first starts with the whole list
-//! of plugins. If another plugin may be why that fails, it starts with only the changed one.
+//! This file has the *preflight* for such a change: a test in a temporary Kong. That Kong first
+//! starts with the whole list of plugins. If another plugin may be why that fails, it starts with
+//! only the changed one.
 
 use kctl_agent_core::gateway::Preflight;
 use kctl_agent_core::wanted::WantedPlugins;
@@ -25,8 +26,27 @@ pub(super) struct TestedStart {
     pub other_plugins_failure: Option<Failure>,
 }
 
+impl TestedStart {
+    fn passed(check: PreflightCheck, environment: Environment) -> Self {
+        Self {
+            check,
+            environment,
+            other_plugins_failure: None,
+        }
+    }
+
+    fn despite_other_plugin(mut self, failure: &Failure) -> Self {
+        let message = format!(
+            "another plugin still keeps Kong from starting: {}",
+            failure.message
+        );
+        self.other_plugins_failure = Some(Failure::new(Code::NODE_ALREADY_BROKEN, message));
+        self
+    }
+}
+
 impl Kong {
-    /// Tests `plugin` with the list of `wanted`.
+    /// Tests `plugin` together with the other `wanted` plugins.
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So
     /// if the present list fails too, it is enough that the plugin loads beside Kong's own.
@@ -41,64 +61,49 @@ impl Kong {
         start_environment::check_no_override(&start_variables, wanted)?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.preflight_support == PreflightSupport::None {
-            return Ok(TestedStart {
-                check: PreflightCheck::Skipped,
-                environment: Environment::new(),
-                other_plugins_failure: None,
-            });
+            return Ok(TestedStart::passed(PreflightCheck::Skipped, Environment::new()));
         }
 
+        // Plugins in Go run in server processes, which have a test of their own.
         self.test_servers(wanted, &edited).await?;
-        let prepared = self.read_prepared().ok();
-        let running_processes = None;
-        let cli = self.cli(running_processes)?;
+        let settings_in_prefix = self.read_prepared().ok();
+        let no_running_kong = None;
+        let cli = self.cli(no_running_kong)?;
         let mut environment = self
             .next_start_environment(&cli, &conf, wanted, &start_variables)
             .await?;
 
-        // Test the whole list, with the declarative file as it would be after the change.
-        let declarative_file = prepared
+        // Test the whole list, with the declarative file fitted to the new releases' schemas.
+        let declarative_file = settings_in_prefix
             .as_ref()
-            .and_then(|prepared| self.declarative_file_path(prepared));
+            .and_then(|settings| self.declarative_file_path(settings));
         let directory = self.working_dir();
-        let whole_list = self.preflight_runner(&cli, &environment, &directory, mode);
+        let base_runner = self.preflight_runner(&cli, &environment, &directory, mode);
         let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
-        let whole_list = PreflightRunner {
+        let whole_list_runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_text.as_deref(),
-            ..whole_list.requiring_boot()
+            ..base_runner.requiring_boot()
         };
-        let failure = match whole_list.test_conf(&edited).await {
+        let failure = match whole_list_runner.test_conf(&edited).await {
             Ok(checked) => {
                 let check = self.record_skipped_checks(checked);
-                return Ok(TestedStart {
-                    check,
-                    environment,
-                    other_plugins_failure: None,
-                });
+                return Ok(TestedStart::passed(check, environment));
             }
             Err(failure) => failure,
         };
 
-        if !may_be_caused_by_other_plugin(&failure, &whole_list, &conf.text).await {
+        if !may_be_caused_by_other_plugin(&failure, &whole_list_runner, &conf.text).await {
             return Err(failure);
         }
 
         // Test the plugin beside only Kong's own.
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        let plugin_alone = self
+        let one_plugin_runner = self
             .preflight_runner(&cli, &environment, &directory, mode)
             .requiring_boot();
-        let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);
-        let message = format!(
-            "another plugin still keeps Kong from starting: {}",
-            failure.message
-        );
-        Ok(TestedStart {
-            check,
-            environment,
-            other_plugins_failure: Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
-        })
+        let check = self.record_skipped_checks(one_plugin_runner.test_conf(&edited).await?);
+        Ok(TestedStart::passed(check, environment).despite_other_plugin(&failure))
     }
 }
 

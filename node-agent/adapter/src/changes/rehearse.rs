@@ -1,8 +1,7 @@
 //! Gathers the inputs of a *rehearsal* from this node, and runs it beside the preflight. A rehearsal
 //! sends the same requests through the former and the new release; see `scratch/rehearsal.rs`.
 //!
-//! If it cannot run, the preflight alone decides, and the report says why. Each such reason
-//! continues "not rehearsed, because".
+//! If it cannot run, the preflight alone decides, and the report says why.
 //!
 //! The *preflight* tests that the new release loads. Both run in *scratch* (temporary) Kongs, and
 //! those of a rehearsal are *sealed* off from the network. The *plan* has the requests, and a
@@ -31,10 +30,10 @@ const KONGS_AT_ONCE: u64 = 4;
 
 /// The values of shorter variables are words such as `on`, and no secrets.
 const MIN_SECRET_BYTES: usize = 6;
-/// These define the kinds of entities that the consumers of a plan may have.
+/// Kong needs these plugins to load the credentials and ACL groups of a plan's consumers.
 const CREDENTIAL_PLUGINS: [&str; 5] = ["acl", "basic-auth", "hmac-auth", "jwt", "key-auth"];
 
-/// Why a rehearsal did not run.
+/// Why a rehearsal did not run. Users see each message after the words "not rehearsed, because".
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
     #[error("that needs Kong 3.0 or later")]
@@ -115,14 +114,11 @@ impl Kong {
         let plan = self
             .plan_rehearsal(&self.read_prepared()?, rehearsal.tasks)
             .await?;
-        let server_variables = self.config.server_env.values().flat_map(Clone::clone);
-        let variables = self
-            .identity()
-            .likely_variables()
-            .into_iter()
-            .chain(server_variables);
+        let kong_variables = self.identity().likely_variables();
+        let go_plugin_variables = self.config.server_env.values().flat_map(Clone::clone);
+        let variables = kong_variables.into_iter().chain(go_plugin_variables);
         let secrets = variables
-            .filter(|(name, value)| is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES)
+            .filter(|(name, value)| may_be_secret(name, value))
             .map(|(_, value)| value)
             .collect();
         Ok(Plan { secrets, ..plan })
@@ -167,19 +163,14 @@ impl Kong {
     /// The kong.conf, the document and the plugin servers for a scratch Kong that runs `plugins`.
     fn set_up(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
-        let routes = plan.routes.values();
-        let mut plugins_in_use =
-            BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
-        let has_consumers = plan.document["consumers"].get(0).is_some();
-        if has_consumers {
-            plugins_in_use.extend(CREDENTIAL_PLUGINS.map(String::from));
-        }
+        let plugins_in_use = list_plugins_in_use(plan);
         let go_plugins = self
             .choose_servers(plugins)
             .into_iter()
             .filter(|server| plugins_in_use.contains(server.plugin.as_str()))
             .map(|server| GoPlugin {
                 executable: server.executable(),
+                // The file in which the plugin describes itself to Kong.
                 dump: server.files().join(DUMP_FILE),
                 variables: self.server_variables(&server),
                 plugin: server.plugin,
@@ -208,6 +199,22 @@ impl Kong {
     }
 }
 
+/// Whether plugins can read this environment variable, and it is long enough to be a secret.
+fn may_be_secret(name: &str, value: &str) -> bool {
+    is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES
+}
+
+/// The plugins without which Kong would reject the plan's document.
+fn list_plugins_in_use(plan: &Plan) -> BTreeSet<String> {
+    let routes = plan.routes.values();
+    let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
+    let has_consumers = plan.document["consumers"].get(0).is_some();
+    if has_consumers {
+        plugins.extend(CREDENTIAL_PLUGINS.map(String::from));
+    }
+    plugins
+}
+
 /// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.
 fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
     match (side, error) {
@@ -228,7 +235,9 @@ fn report_obstacle(obstacle: &Obstacle, plan: &Plan, rehearsal: Rehearsal<'_>) -
         let coverage = plan.coverage.get(plugin);
         let report = match coverage.map(|coverage| coverage.configurations) {
             Some(0) => RehearsalReport::default(),
-            count => RehearsalReport::not_rehearsed(count.unwrap_or(0), obstacle.to_string()),
+            Some(count) => RehearsalReport::not_rehearsed(count, obstacle.to_string()),
+            // The planning has failed, so the configurations were not counted.
+            None => RehearsalReport::not_rehearsed(0, obstacle.to_string()),
         };
         reports.insert(plugin.clone(), report);
     }

@@ -1,7 +1,7 @@
-//! Loads and edits kong.conf for callers other than the agent's loop, which follows a spec.
+//! Reloads and edits kong.conf for two callers that act outside the agent's loop.
 //!
-//! `kctl doctor` reloads a file that it has repaired. The boot gate edits the file before Kong
-//! starts. Nothing here rolls back after a failure.
+//! `kctl doctor` reloads a file that it has repaired. The *boot gate*, which runs just before Kong
+//! starts, edits the file. Nothing here rolls back after a failure.
 //!
 //! The *link directory* has links to the releases that Kong loads. The *proof* is the check of the
 //! new workers after a reload.
@@ -65,11 +65,14 @@ impl Kong {
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
+        // A reload replaces the servers of Go plugins, which only their owner may do.
         self.check_owns_servers()?;
         let no_removed_plugins = Default::default();
         self.check_reload_keeps_entities(prepared, &no_removed_plugins)
             .await?;
-        self.check_posted_config_allows(prepared, names, IfBroken::Reload)
+        // A configuration from `POST /config` must not use a plugin that `names` lacks.
+        let if_admin_api_is_broken = IfBroken::Reload;
+        self.check_posted_config_allows(prepared, names, if_admin_api_is_broken)
             .await?;
         match self.check_reload_preconditions(prepared, tree, names).await {
             // The reload may be what repairs an Admin API that does not answer.
@@ -100,8 +103,8 @@ impl Kong {
     }
 
     /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to
-    /// change. Does not run `kong prepare`: the unit that starts Kong does that, in the environment
-    /// that only it knows.
+    /// change. Does not run `kong prepare`: the service that starts Kong does that, in the
+    /// environment that only it knows.
     ///
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
@@ -114,6 +117,7 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_RUNNING, message));
         }
+        // The edit is small, so the free disk space that the agent always demands is enough.
         let bytes_beyond_headroom = 0;
         ensure_room(
             &[

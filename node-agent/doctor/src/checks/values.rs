@@ -17,8 +17,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for line in &conf.lines {
-        let is_overridden = conf.line(&line.key) != Some(line)
-            || facts.environment.contains_key(&variable(&line.key));
+        let is_set_in_other_line = conf.line(&line.key) != Some(line);
+        let is_overridden =
+            is_set_in_other_line || facts.environment.contains_key(&variable(&line.key));
         if is_overridden || !may_be_cut(facts, line) {
             continue;
         }
@@ -32,9 +33,13 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 fn may_be_cut(facts: &Facts, line: &Line) -> bool {
+    let has_hash_inside_value = line.escaped_value.is_some();
+    if has_hash_inside_value {
+        return true;
+    }
     // What looks like a comment may be the rest of a password. Only a failed login suggests that.
-    line.escaped_value.is_some()
-        || (line.has_comment && line.key == "pg_password" && is_login_rejected(facts))
+    let is_password_with_comment = line.has_comment && line.key == "pg_password";
+    is_password_with_comment && is_login_rejected(facts)
 }
 
 /// Whether the database has rejected Kong's settings. A server that does not answer proves nothing
@@ -68,14 +73,7 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
         format!("Kong reads {portion} of `{key}` in line {number} of {path}: `#` starts a comment");
     let finding = Finding::warning(Code::CONF_VALUE_CUT, message).about(key);
 
-    let supports_escape = match facts.dialect.grammar {
-        Grammar::Conf(style) => matches!(
-            style.comments,
-            Comments::Unescaped | Comments::WithCharacterBefore
-        ),
-        Grammar::Yml(_) => false,
-    };
-    if !supports_escape {
+    if !can_escape_hash(facts) {
         return finding.fix(format!(
             "this Kong version accepts no `#` in values: set KONG_{} where Kong is started",
             key.to_uppercase()
@@ -95,6 +93,17 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
         ));
     }
     finding
+}
+
+/// Whether this version of Kong reads `\#` as a `#` that belongs to the value.
+fn can_escape_hash(facts: &Facts) -> bool {
+    match facts.dialect.grammar {
+        Grammar::Conf(style) => matches!(
+            style.comments,
+            Comments::Unescaped | Comments::WithCharacterBefore
+        ),
+        Grammar::Yml(_) => false,
+    }
 }
 
 #[cfg(test)]

@@ -200,8 +200,12 @@ struct Position<'a> {
 fn parse_position(text: &str) -> Option<Position<'_>> {
     let (path, rest) = text.split_once(':')?;
     let (line, rest) = rest.split_once(':')?;
-    let is_path = path.ends_with(".lua") && (path.starts_with(['/', '.']) || !path.contains(' '));
-    is_path.then_some(Position {
+    // A sentence may end with a file name too, as in `cannot load x.lua`.
+    let is_sentence = path.contains(' ') && !path.starts_with(['/', '.']);
+    if is_sentence || !path.ends_with(".lua") {
+        return None;
+    }
+    Some(Position {
         path,
         line: line.parse().ok()?,
         rest: rest.trim_start(),
@@ -215,9 +219,11 @@ fn find_owner<'a>(
     named_plugin: Option<&str>,
     modules: &'a [Module],
 ) -> Option<(&'a str, &'a str)> {
-    if let Some(at) = path.rfind(PLUGINS_DIR) {
-        let (plugin, _) = path[at + PLUGINS_DIR.len()..].split_once('/')?;
-        return Some((plugin, &path[at..]));
+    if let Some(start) = path.rfind(PLUGINS_DIR) {
+        // For example, `kong/plugins/my-auth/handler.lua`.
+        let file = &path[start..];
+        let (plugin, _) = file.strip_prefix(PLUGINS_DIR)?.split_once('/')?;
+        return Some((plugin, file));
     }
 
     let candidates: Vec<&Module> = modules
@@ -231,16 +237,18 @@ fn find_owner<'a>(
     Some((&module.plugin, &module.path))
 }
 
-/// The path of a library without its Lua root, which differs between nodes.
+/// The path of a library without its Lua root, which differs between nodes:
+/// `/usr/share/lua/resty/http.lua` gives `resty/http.lua`.
 fn strip_lua_root(path: &str) -> &str {
     ["/kong/", "/resty/"]
         .iter()
         .find_map(|top| path.rfind(top))
-        .map_or(path, |at| &path[at + 1..])
+        .map_or(path, |slash| &path[slash + 1..])
 }
 
 /// Removes the parts of the request that the entry reveals: path, query and host.
 fn scrub_request_data(message: &str, entry: &Entry<'_>) -> String {
+    // The target is the second word of `GET /path?key=value HTTP/1.1`.
     let target = entry
         .field("request")
         .and_then(|line| line.split(' ').nth(1))

@@ -1,4 +1,5 @@
-//! The *catalog*: all enabled plugin configurations of a workspace, read in one scan.
+//! The *catalog*: all enabled plugin configurations of a workspace, read in one scan. It is the
+//! input for planning a *rehearsal*, which tests upgraded plugins in temporary Kongs.
 //!
 //! A *scope* is a route, service and consumer, each of them optional. A configuration's scope says
 //! where it applies; the empty scope is global. A request's scope says what it has matched.
@@ -65,16 +66,16 @@ pub struct Catalog {
     distinct_settings: HashSet<Arc<str>>,
     /// Its estimated memory.
     bytes: usize,
-    /// The rows of the vaults that read environment variables.
+    /// The Admin API's JSON (*rows*) of the vaults that read environment variables.
     pub env_vaults: Vec<Value>,
 }
 
 impl Catalog {
-    pub async fn read(source: &dyn Source, tasks: &Tasks) -> Result<Self, Failure> {
+    pub async fn read(source: &dyn Source, upgraded_plugins: &Tasks) -> Result<Self, Failure> {
         let mut catalog = Self::default();
         let mut add = |row: Value| {
             if row::is_enabled(&row) {
-                catalog.add(row, tasks);
+                catalog.add(row, upgraded_plugins);
             }
             stop_if(catalog.bytes > MAX_BYTES)
         };
@@ -96,9 +97,9 @@ impl Catalog {
         Ok(catalog)
     }
 
-    fn add(&mut self, row: Value, tasks: &Tasks) {
+    fn add(&mut self, row: Value, upgraded_plugins: &Tasks) {
         let plugin = row["name"].as_str().unwrap_or_default().to_owned();
-        let is_upgraded = tasks.keys().any(|name| name.as_str() == plugin);
+        let is_upgraded = upgraded_plugins.keys().any(|name| name.as_str() == plugin);
         // The rehearsal drops bundled loggers and rate limits, unless it tests that very plugin.
         let is_kept = is_upgraded || !bundled::is_left_out(&plugin);
         let config = Config {
@@ -125,8 +126,8 @@ impl Catalog {
         });
         settings.sort_all_objects();
         let text: Arc<str> = settings.to_string().into();
-        if let Some(known) = self.distinct_settings.get(&text) {
-            return known.clone();
+        if let Some(shared_text) = self.distinct_settings.get(&text) {
+            return shared_text.clone();
         }
         self.bytes += text.len();
         self.distinct_settings.insert(text.clone());
@@ -187,14 +188,16 @@ impl Catalog {
         if !config.mentions_vault() {
             return false;
         }
-        let is_env = |name: &str| {
-            name == ENV_VAULT || self.env_vaults.iter().any(|vault| vault["prefix"] == name)
-        };
         let mut is_needed = false;
         row::for_each_leaf(&config.parse_settings(), "", &mut |_, value| {
-            is_needed |= vault_name(value).is_some_and(|name| !is_env(name));
+            is_needed |= vault_name(value).is_some_and(|name| !self.is_env_vault(name));
         });
         is_needed
+    }
+
+    /// A reference names either a kind of vault, such as `env`, or the `prefix` of a vault entity.
+    fn is_env_vault(&self, name: &str) -> bool {
+        name == ENV_VAULT || self.env_vaults.iter().any(|vault| vault["prefix"] == name)
     }
 }
 
@@ -218,7 +221,7 @@ fn find_most_specific(scopes: &[Scope], request: Scope) -> Option<&Scope> {
         consumer: request.consumer,
         consumer_groups: Vec::new(),
     };
-    effective(scopes, &request).map(|found| &scopes[found.winner])
+    effective(scopes, &request).map(|ranking| &scopes[ranking.winner])
 }
 
 /// The `aws` of `{vault://aws/key}`.

@@ -1,19 +1,15 @@
 //! One round of making Kong's plugin entities match the configurations that kctl manages.
 //!
-//! The leader's *task* names a *revision*: one version of these configurations. A difference that
-//! the revision did not cause is *drift*, and overwriting it is *healing*. The steps of a round:
+//! The leader's *task* names a *revision*: one version of these configurations. If `task.write` is
+//! set, the round writes the revision's changes. Any other difference is *drift*, which the round
+//! overwrites (*heals*) only if `task.heal` is set.
+//!
+//! The loop in `configs.rs` calls [`ConfigWorker::run_round`], which takes these steps:
 //!
 //! 1. Stop early if Kong's entities have not changed since they last matched the task.
-//! 2. Fetch the *set*: the configurations that the task wants.
-//! 3. Compare it with Kong's entities. A difference is *due* if this agent may overwrite it.
-//! 4. Ask the leader to *confirm* that this node still has the task. Then write the due changes
-//!    through the Admin API or, if Kong has no database, into its declarative file.
-//! 5. Report what differs, what was healed, what Kong has *refused* to accept, and which data
-//!    planes are *late* in loading the last write.
-//!
-//! The loop in `configs.rs` calls [`ConfigWorker::run_round`]. A round needs the *lease*, the
-//! permission to write that each acknowledged heartbeat renews. Two flags of the task say what the
-//! round may overwrite: `write` covers the changes of the revision, and `heal` covers drift too.
+//! 2. Fetch the revision's set of configurations from the leader, and compare it with Kong.
+//! 3. Write through the Admin API or, if Kong has no database, into its declarative file.
+//! 4. Report what differs, what Kong has refused, and which data planes lag behind.
 
 mod diff;
 mod reporting;
@@ -49,7 +45,9 @@ const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 /// Runs rounds, and keeps what one round needs from the last.
 pub(super) struct ConfigWorker {
     gateway: Arc<dyn Configurations>,
+    /// The connection to the leader.
     exchange: Arc<dyn Exchange>,
+    /// The permission to write, which each acknowledged heartbeat renews.
     lease: Lease,
     /// The set, with the task that it was fetched for.
     cached_set: Option<(ConfigTask, ConfigSet)>,
@@ -143,7 +141,7 @@ impl ConfigWorker {
         Ok(outcome)
     }
 
-    /// Compares the cached set with Kong's entities, writes the due changes, and reports both.
+    /// Compares the cached set with Kong's entities, writes the permitted changes, and reports both.
     async fn compare_and_write(
         &mut self,
         task: &ConfigTask,
@@ -170,11 +168,8 @@ impl ConfigWorker {
             .compare(&remaining, set, spec, &refusals_to_skip)
             .await?;
 
-        let writes = order(&diff.due);
-        report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
-        let (outcome, refused_writes) = self.write_changes(&remaining, &writes, &diff).await?;
-        diff.refused.extend(refused_writes);
-
+        let outcome = self.write_due_changes(&remaining, &mut diff, report).await?;
+        // Pause after a retry of the earlier refusals, and after a new one.
         if retries_refusals || has_new_refusal(&diff, report) {
             self.refusal_pause.restart();
         }
@@ -193,6 +188,21 @@ impl ConfigWorker {
             });
         }
         report_differences(report, diff, &remaining, set, spec);
+        Ok(outcome)
+    }
+
+    /// Writes `diff.due`, the part of `diff.changes` that the task permits. Adds the writes that
+    /// Kong refuses to `diff.refused`.
+    async fn write_due_changes(
+        &self,
+        task: &ConfigTask,
+        diff: &mut RoundDiff,
+        report: &mut ConfigReport,
+    ) -> Result<RoundOutcome, Failure> {
+        let writes = order(&diff.due);
+        report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
+        let (outcome, refused_writes) = self.write_changes(task, &writes, diff).await?;
+        diff.refused.extend(refused_writes);
         Ok(outcome)
     }
 

@@ -16,6 +16,7 @@ use kctl_shared::operation_id::OperationId;
 
 use super::AuditDraft;
 use crate::state::command::Command;
+use crate::state::configs::WatchOutcome;
 use crate::state::operation::Operation;
 use crate::state::stored::audit::join_with_commas;
 
@@ -63,6 +64,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
                     node: node.to_string(),
                     ..group_subject(group)
                 },
+                // `boot` counts the starts of the node's agent.
                 format!("start {boot}"),
             )
         },
@@ -138,17 +140,17 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
         ),
         Command::AdvanceCursor {
             operation,
-            from,
+            from: step,
             summary,
             ..
         } => AuditDraft::new(
             "operation.advance",
             operation_subject(operation),
-            describe_advance(*from, summary, level),
+            describe_advance(*step, summary, level),
         ),
         Command::Reroute {
             operation,
-            from,
+            from: step,
             phase,
             error,
             ..
@@ -160,7 +162,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             AuditDraft::new(
                 "operation.reroute",
                 operation_subject(operation),
-                format!("at step {from}, {}{why}", phase.as_str()),
+                format!("at step {step}, {}{why}", phase.as_str()),
             )
         }
         Command::AssignApplier {
@@ -185,7 +187,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
         ),
         Command::ConcludeAttach {
             operation,
-            from,
+            from: step,
             refused,
             summary,
         } => {
@@ -197,7 +199,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             AuditDraft::new(
                 "operation.attached",
                 operation_subject(operation),
-                format!("step {from}: {summary}{without}"),
+                format!("step {step}: {summary}{without}"),
             )
         }
         Command::Pin {
@@ -239,11 +241,11 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             format!("step {step}: {}", join_with_commas(failures.keys())),
         ),
         Command::Hold {
-            operation, from, ..
+            operation, from: step, ..
         } => AuditDraft::new(
             "operation.hold",
             operation_subject(operation),
-            format!("at step {from}"),
+            format!("at step {step}"),
         ),
         Command::Intervene {
             operation,
@@ -321,19 +323,11 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             group,
             revision,
             outcome,
-        } => {
-            // The leader has watched the traffic after a change of configurations.
-            let result = match (&outcome.undo_failure, &outcome.harm) {
-                (Some(undo_failure), _) => undo_failure.code.to_string(),
-                (None, Some(harm)) => harm.code.to_string(),
-                (None, None) => outcome.checked.clone(),
-            };
-            AuditDraft::new(
-                "config.watched",
-                group_subject(group),
-                format!("revision {revision}: {result}"),
-            )
-        }
+        } => AuditDraft::new(
+            "config.watched",
+            group_subject(group),
+            format!("revision {revision}: {}", describe_watch(outcome)),
+        ),
         Command::RecordHealed {
             group,
             node,
@@ -372,6 +366,16 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             format!("from epoch {epoch}"),
         )
         .with_reason(reason),
+    }
+}
+
+/// The result of watching the traffic after a change of configurations: the code of the worst
+/// failure, or else a sentence about what was checked.
+fn describe_watch(outcome: &WatchOutcome) -> String {
+    match (&outcome.undo_failure, &outcome.harm) {
+        (Some(undo_failure), _) => undo_failure.code.to_string(),
+        (None, Some(harm)) => harm.code.to_string(),
+        (None, None) => outcome.checked.clone(),
     }
 }
 

@@ -84,6 +84,7 @@ fn validate_releases(
     }
     if operation.kind != OperationKind::Remove {
         catalogue::ensure_no_conflict(state, group, &operation.release, reloaded_with)?;
+        // Only the signatures that are stored with the release count here.
         let no_new_signature = "";
         catalogue::ensure_signed(state, group, plugin, &operation.release, no_new_signature)?;
         ensure_version_allowed(state, operation)?;
@@ -115,14 +116,15 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
 
 /// Whether the operation may re-create plugin configurations (*attach*), as the undo of a removal
 /// does. That must be the last step, re-create exactly what the newest removal of the plugin saved,
-/// and all nodes of the group must have the plugin by then.
+/// and all nodes that are not leaving the group must have the plugin by then.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     let Some(attach_index) = operation
         .steps
         .iter()
         .position(|step| step.kind == StepKind::Attach)
     else {
-        // Without that step, the operation must bring no configurations to re-create.
+        // Without that step, the operation must bring no configurations to re-create:
+        // `entities` lists their ids, and `saved` names the artifacts with their contents.
         return operation.entities.is_empty() && operation.saved.is_empty();
     };
 

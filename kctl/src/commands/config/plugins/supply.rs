@@ -1,5 +1,5 @@
-//! Decides where the release for an entry of `_kctl.plugins` comes from. An entry has a name, and
-//! may have a version and a source.
+//! Decides where the release for an entry of `_kctl.plugins`, the list of plugins in a decK file,
+//! comes from. An entry has a name, and may have a version and a source: a path, a URL or a rock.
 //!
 //! A path or a URL is packed every time, because its content may have changed. A version of a rock
 //! never changes, so an installed one is fetched again only for `--lock`, which has to record it.
@@ -44,25 +44,26 @@ pub(super) async fn locate_release(
     let up_to_date_rock = up_to_date_plugin.and_then(|plugin| plugin.origin.as_ref());
     if entry.source.is_some() {
         let found_rock = None;
-        return fetch_unless_installed(entry, found_rock, up_to_date_rock, rocks);
+        return choose_source_or_installed(entry, found_rock, up_to_date_rock, rocks);
     }
 
     // Without a source, try the installed release, then an earlier upload, then a rocks server.
-    let must_fetch_for_lock = rocks.lock.is_some() && up_to_date_rock.is_some();
+    let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
+    let must_fetch_for_lock = is_from_rock && rocks.lock.is_some();
     if up_to_date_plugin.is_some() && !must_fetch_for_lock {
         return Ok(Supply::Installed);
     }
-    let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
+    // A plugin that came from a rocks server keeps coming from there.
     if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
         return Ok(Supply::Stored(Box::new(candidate)));
     }
     let found_rock = find_rock(entry, current, &rocks.servers.rocks_servers).await?;
-    fetch_unless_installed(entry, Some(found_rock), up_to_date_rock, rocks)
+    choose_source_or_installed(entry, Some(found_rock), up_to_date_rock, rocks)
 }
 
 /// Chooses to fetch the entry's source or `found_rock`, unless that is the rock that the group runs
 /// already. `up_to_date_rock` is the installed rock, if it has the entry's version.
-fn fetch_unless_installed(
+fn choose_source_or_installed(
     entry: &PluginRequirement,
     found_rock: Option<RockOrigin>,
     up_to_date_rock: Option<&RockOrigin>,

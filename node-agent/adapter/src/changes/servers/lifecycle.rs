@@ -83,10 +83,12 @@ impl Kong {
     /// workers run.
     fn has_only_verified_workers(&self, tree: &ProcessTree) -> bool {
         let state = self.state_file.snapshot();
-        tree.is_settled()
-            && tree.draining().next().is_none()
-            && state.pending.is_none()
-            && state.proof_of(tree).is_some()
+        let is_reload_over = tree.is_settled() && tree.draining().next().is_none();
+        if !is_reload_over || state.pending.is_some() {
+            return false;
+        }
+        // A *proof* records the workers that the agent has verified, and their plugins.
+        state.proof_of(tree).is_some()
     }
 
     /// The servers of the workers that take new connections; `None` if they are unknown, as during
@@ -101,9 +103,10 @@ impl Kong {
         if let Some(proof) = self.state_file.snapshot().proof_of(tree) {
             return Some(self.choose_servers_for(&proof.wanted, Some(tree)));
         }
+        // Without a proof, trust the output of `kong prepare` if these workers have loaded it.
         let prepared = self.read_prepared().ok()?;
-        check_workers_loaded(&prepared, tree).ok()?;
-        Some(prepared_servers(&prepared))
+        let is_loaded = check_workers_loaded(&prepared, tree).is_ok();
+        is_loaded.then(|| prepared_servers(&prepared))
     }
 
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
@@ -142,16 +145,15 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
         return recorded;
     };
     let is_serving = serving.contains(server);
+    // A *retired* server is limited to a fixed list of old workers.
+    let is_retired = matches!(recorded, Clients::Only(_));
 
-    let clients = match recorded {
-        // The server was *retired*: limited to a fixed list of old workers. But another program has
-        // reloaded Kong with a former kong.conf, so new workers use it again.
-        Clients::Only(_) if is_serving => Clients::Any,
-        Clients::Only(_) => return recorded,
-        // A reload has replaced the server, but old workers still run.
-        _ if !is_serving && recorded.may_any_run(tree) => recorded.retire(tree),
-        // The server is in use, or has no workers yet: `kctl doctor` may be about to reload Kong
-        // with it.
+    let clients = match (is_retired, is_serving) {
+        // Another program has reloaded Kong with a former kong.conf, so new workers use it again.
+        (true, true) => Clients::Any,
+        // A reload has replaced the server, but its old workers still run. A server without any
+        // workers is not retired, because `kctl doctor` may be about to reload Kong with it.
+        (false, false) if recorded.may_any_run(tree) => recorded.retire(tree),
         _ => return recorded,
     };
     if let Err(failure) = server.record_clients(&clients) {

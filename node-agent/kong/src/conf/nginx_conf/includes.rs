@@ -31,8 +31,10 @@ pub fn read_with(prefix: &Path, appendix: &str) -> Vec<Directive> {
         files_left: MAX_FILES,
         bytes_left: MAX_TOTAL_BYTES,
     };
-    reader.add_file(&prefix.join(MAIN), &[], 0);
-    reader.add_text(appendix, &[], 0);
+    let no_enclosing_blocks = &[];
+    let depth = 0;
+    reader.add_file(&prefix.join(MAIN), no_enclosing_blocks, depth);
+    reader.add_text(appendix, no_enclosing_blocks, depth);
     reader.directives
 }
 
@@ -44,15 +46,15 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn add_file(&mut self, path: &Path, context: &[String], depth: usize) {
+    fn add_file(&mut self, path: &Path, enclosing_blocks: &[String], depth: usize) {
         let text = self.read(path).unwrap_or_default();
-        self.add_text(&text, context, depth);
+        self.add_text(&text, enclosing_blocks, depth);
     }
 
-    fn add_text(&mut self, text: &str, context: &[String], depth: usize) {
+    fn add_text(&mut self, text: &str, enclosing_blocks: &[String], depth: usize) {
         for mut directive in parse(text) {
             // An included directive is also inside the blocks around its `include`.
-            directive.context.splice(..0, context.iter().cloned());
+            directive.context.splice(..0, enclosing_blocks.iter().cloned());
             if directive.name != "include" {
                 self.directives.push(directive);
             } else if depth < MAX_DEPTH && self.files_left > 0 {
@@ -66,7 +68,10 @@ impl Reader<'_> {
 
     /// `None` if the file is unreadable, or if too many were read already.
     fn read(&mut self, path: &Path) -> Option<String> {
-        self.files_left = self.files_left.checked_sub(1)?;
+        if self.files_left == 0 {
+            return None;
+        }
+        self.files_left -= 1;
         let file = guarded::open(path).ok()?;
         let mut bytes = Vec::new();
         file.take(self.bytes_left.min(MAX_FILE_BYTES))
@@ -87,17 +92,27 @@ pub fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
             paths.iter_mut().for_each(|path| path.push(part));
             continue;
         }
-        let entries = paths.iter().flat_map(fs::read_dir).flatten().flatten();
-        // As in a shell, a wildcard matches no hidden file.
-        let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
-        paths = entries
-            .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
-            .map(|entry| entry.path())
+        paths = paths
+            .iter()
+            .flat_map(|directory| list_matching_entries(directory, mask))
             .collect();
     }
     paths.retain(|path| path.is_file());
     paths.sort();
     paths
+}
+
+/// The entries of `directory` that match `mask`. As in a shell, a wildcard matches no hidden file.
+fn list_matching_entries(directory: &Path, mask: &[u8]) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(directory) else {
+        return Vec::new();
+    };
+    let is_match = |name: &[u8]| !name.starts_with(b".") && matches_glob(mask, name);
+    entries
+        .filter_map(Result::ok)
+        .filter(|entry| is_match(entry.file_name().as_encoded_bytes()))
+        .map(|entry| entry.path())
+        .collect()
 }
 
 fn matches_glob(mask: &[u8], name: &[u8]) -> bool {

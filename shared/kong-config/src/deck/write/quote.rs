@@ -10,12 +10,8 @@ use crate::deck::scalar::is_surely_text;
 pub(super) fn quote_if_needed(text: &str) -> Cow<'_, str> {
     if can_be_unquoted(text) {
         Cow::Borrowed(text)
-    } else if text.contains(['\\', '"'])
-        && !text.contains('\'')
-        && !text.contains(needs_escape)
-        && !is_template(text)
-    {
-        // Regular expressions stay readable.
+    } else if text.contains(['\\', '"']) && can_be_single_quoted(text) {
+        // Double quotes would escape these characters, and turn the pattern `\d` into `\\d`.
         Cow::Owned(format!("'{text}'"))
     } else {
         Cow::Owned(double_quote(text))
@@ -47,7 +43,7 @@ pub(super) fn format_block_scalar(text: &str, indent: usize) -> Option<String> {
     Some(block)
 }
 
-/// decK would evaluate an expression that is meant as text.
+/// Whether decK would evaluate a part of the text, as it does `${{ env "DECK_KEY" }}`.
 fn is_template(text: &str) -> bool {
     text.contains("${{")
 }
@@ -61,6 +57,10 @@ fn can_be_unquoted(text: &str) -> bool {
         && !text.contains(needs_escape)
         && !is_template(text)
         && is_surely_text(text)
+}
+
+fn can_be_single_quoted(text: &str) -> bool {
+    !text.contains('\'') && !text.contains(needs_escape) && !is_template(text)
 }
 
 /// Characters that some readers reject, drop or take for a line end.

@@ -57,6 +57,7 @@ impl Context {
         }
         match self.parse_token() {
             Some(stored) => stored.pin() == token.pin(),
+            // There is no pin to compare, so the URL decides.
             None => true,
         }
     }

@@ -40,6 +40,7 @@ pub fn join_command(role: JoinRole, group: &str, token: &str) -> String {
 /// The result of either command.
 #[derive(Serialize)]
 struct Report<'a, T> {
+    /// The facts about the new member or node.
     #[serde(flatten)]
     subject: T,
     dry_run: bool,
@@ -57,6 +58,8 @@ struct StepView {
 
 /// Prints the result. `result_text` is `None` for a dry run, which lists the planned steps instead.
 /// A real run has already printed each step as it ended.
+///
+/// `-o json` includes the fields of `subject`. `-o name` prints only `name`, such as `node/ID`.
 pub fn print_report(
     printer: &Printer,
     plan: &Plan,

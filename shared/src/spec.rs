@@ -73,7 +73,8 @@ impl fmt::Display for Grant {
     }
 }
 
-/// A release and how it is placed. Digest and method identify it; the version is for people.
+/// A release of a plugin, and the *method* that places its files on a node, such as unpacking or
+/// LuaRocks. Digest and method identify it; the version is for people.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReleaseRef {
     pub version: String,
@@ -126,7 +127,7 @@ impl ReleaseRef {
 
     /// The settings that the agent adds to kong.conf for it: none without `set_nginx`.
     pub fn applied_nginx_settings(&self) -> impl Iterator<Item = &NginxSetting> {
-        self.set_nginx.then_some(&self.nginx).into_iter().flatten()
+        self.nginx.iter().filter(move |_| self.set_nginx)
     }
 
     /// Whether both are the same files, placed by the same method, with the same settings. Versions

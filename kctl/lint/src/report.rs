@@ -45,6 +45,11 @@ impl Finding {
             missing_module: None,
         }
     }
+
+    fn of_pack_error(error: &Fault) -> Self {
+        let error = error.clone();
+        Self::of_plugin(error.code, Severity::Error, error.message, error.hint)
+    }
 }
 
 /// One plugin's findings, errors first.
@@ -122,32 +127,17 @@ impl LintReport {
 
     /// The report for a plugin that could not be packed.
     pub fn from_pack_error(error: &Fault, name: &str, kong: KongTarget) -> Self {
-        let Fault {
-            code,
-            message,
-            hint,
-        } = error.clone();
-        Self::new(name, "", kong).with_findings(vec![Finding::of_plugin(
-            code,
-            Severity::Error,
-            message,
-            hint,
-        )])
+        Self::new(name, "", kong).with_findings(vec![Finding::of_pack_error(error)])
     }
 
     /// The report for a plugin that is refused only for its rockspec or name: that error and the
     /// findings in its files.
     pub fn with_pack_error(error: &Fault, report: Self) -> Self {
-        // Only its finding and verdict are used, so the version of Kong does not matter.
-        let refused = Self::from_pack_error(error, &report.plugin, KongTarget::default());
-        let findings = refused
-            .findings
-            .into_iter()
-            .chain(report.findings)
-            .collect();
+        let mut findings = vec![Finding::of_pack_error(error)];
+        findings.extend(report.findings);
         Self {
             findings,
-            verdict: refused.verdict,
+            verdict: Verdict::Refused,
             errors: report.errors + 1,
             // A plugin that cannot be packed has no release.
             digest: String::new(),
@@ -155,7 +145,7 @@ impl LintReport {
         }
     }
 
-    /// Adds what was found by comparing with other releases.
+    /// Adds a finding for each module that clashes with one of another release.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
         let raw =
             |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
@@ -202,7 +192,7 @@ pub fn apply_policies(
         let Some(severity) = effective_severity(rule, policies) else {
             continue;
         };
-        let header = find_file(files, &raw.file);
+        let users_path = find_file(files, &raw.file).map(|header| header.chunk.clone());
         let missing_module = match raw.rule {
             Code::DEPENDENCY | Code::OTHER_PLUGIN => raw.module,
             _ => None,
@@ -210,7 +200,7 @@ pub fn apply_policies(
         let finding = Finding {
             rule: raw.rule,
             severity,
-            file: header.map_or(raw.file.clone(), |h| h.chunk.clone()),
+            file: users_path.unwrap_or(raw.file),
             line: raw.line,
             message: raw.message,
             help: rule.help(),

@@ -211,30 +211,55 @@ fn check_member<'a>(
     else {
         return None;
     };
-    // Report nothing if any one table may have the member. That includes each `?` below: there is
-    // no suggestion for a name that is right, or that resembles no other.
     let mut slip = None;
     for &table in flow.values(table) {
-        match table {
-            _ if flow.is_assigned(table, name) => return None,
-            Value::Library(path) => {
-                let meant = pdk::suggest(path, name)?;
-                let message = format!("the PDK has no {path}.{name}; did you mean {meant}?");
-                slip = Some((Code::PDK_MISSPELT, message));
-            }
-            Value::Config(path) => {
-                let meant = suggest_field(program, facts, path, name)?;
-                let message =
-                    format!("the schema has no field {path}.{name}; did you mean {meant}?");
-                slip = Some((Code::FIELD_MISSPELT, message));
-            }
-            // A literal table without computed keys surely lacks the member, so the other values
-            // decide. An example is the fallback in `conf.redis or {}`.
-            Value::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => {}
-            _ => return None,
+        match judge_member(program, flow, facts, table, name) {
+            MemberVerdict::MayBeRight => return None,
+            MemberVerdict::NotInLiteral => {}
+            MemberVerdict::Misspelt { rule, message } => slip = Some((rule, message)),
         }
     }
     slip.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
+}
+
+/// What one of the possible tables says about the name of a member.
+enum MemberVerdict {
+    /// The table may have the member, or has none with a similar name.
+    MayBeRight,
+    /// A literal table lacks it, such as the fallback in `conf.redis or {}`. The others decide.
+    NotInLiteral,
+    Misspelt { rule: Code, message: String },
+}
+
+fn judge_member<'a>(
+    program: &Program<'a>,
+    flow: &Flow<'a>,
+    facts: &Facts,
+    table: Value<'a>,
+    name: &'a str,
+) -> MemberVerdict {
+    if flow.is_assigned(table, name) {
+        return MemberVerdict::MayBeRight;
+    }
+    match table {
+        Value::Library(path) => match pdk::suggest(path, name) {
+            Some(meant) => MemberVerdict::Misspelt {
+                rule: Code::PDK_MISSPELT,
+                message: format!("the PDK has no {path}.{name}; did you mean {meant}?"),
+            },
+            None => MemberVerdict::MayBeRight,
+        },
+        Value::Config(path) => match suggest_field(program, facts, path, name) {
+            Some(meant) => MemberVerdict::Misspelt {
+                rule: Code::FIELD_MISSPELT,
+                message: format!("the schema has no field {path}.{name}; did you mean {meant}?"),
+            },
+            None => MemberVerdict::MayBeRight,
+        },
+        // `ELEMENT` stands for computed keys, with which the table could have any member.
+        Value::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => MemberVerdict::NotInLiteral,
+        _ => MemberVerdict::MayBeRight,
+    }
 }
 
 /// The field that `name` most likely means in the record at `path`. `None` if `name` may be right,

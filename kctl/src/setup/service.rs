@@ -80,6 +80,7 @@ impl Daemon {
         let has_exited = tokio::select! {
             ready = ready => return Ok(ready?),
             has_exited = exit => has_exited,
+            // The daemon still runs, but is not ready in time.
             () = tokio::time::sleep(timeout) => false,
         };
 

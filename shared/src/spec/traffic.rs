@@ -80,6 +80,7 @@ pub struct BlindSpots {
 /// What happened on a node since it loaded a release for an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
+    /// Identifies the leader's order to load the release.
     pub grant: Grant,
     /// The node's own Admin API shows configurations of the plugin.
     pub configured: bool,
@@ -108,13 +109,14 @@ pub struct LuaError {
     /// The common prefix of the messages of all these errors, with `#` for numbers and ids.
     pub pattern: String,
     pub count: u64,
-    /// When the present series of errors began, and its latest error, by the node's clock; `None`
-    /// once it has ended.
+    /// The times of the first and the latest error of the current series, by the node's clock.
+    /// `None` once the errors have stopped.
     pub ongoing: Option<(Timestamp, Timestamp)>,
     /// The latest error before that series.
     #[serde(default)]
     pub earlier: Option<Timestamp>,
-    /// These are exits of the release's plugin server, and `words` describes the latest.
+    /// This entry counts exits of a Go plugin's server instead of Lua errors. `words` then
+    /// describes the latest exit.
     #[serde(default)]
     pub is_exit: bool,
 }

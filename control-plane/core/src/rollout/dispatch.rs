@@ -24,13 +24,15 @@ impl PlanningRound<'_> {
         reloading: &mut BTreeMap<GroupName, BTreeSet<NodeId>>,
     ) -> Option<Command> {
         let operation = self.operation;
+        // The whole step waits for the other operations of its batch (its *siblings*), and while
+        // the group is on hold or outside its maintenance windows.
         let obstacle = batch::check_siblings_caught_up(self, step)
             .or_else(|| limits::check_group_open(self, step.kind));
         if let Some(waiting) = obstacle {
             return self.wait(waiting);
         }
 
-        let mut nodes = barrier::find_nodes_to_retry(self, step);
+        let mut retries = barrier::find_nodes_to_retry(self, step);
         let mut new_nodes: Vec<_> = step
             .open_nodes()
             .filter(|(_, entry)| entry.grant.is_none())
@@ -40,15 +42,16 @@ impl PlanningRound<'_> {
         // Leave out held nodes before the limits apply, so that they use up no slot. Usually no
         // node is held, and with thousands of nodes it matters to skip the lookups then.
         if self.state.nodes.values().any(|node| node.hold.is_some()) {
-            self.remove_held_nodes(&mut nodes);
+            self.remove_held_nodes(&mut retries);
             self.remove_held_nodes(&mut new_nodes);
         }
         if step.kind.reloads() {
             let reloading = reloading.entry(operation.group.clone()).or_default();
             new_nodes = self.limit_reloads(step, new_nodes, reloading);
         }
-        nodes.extend(new_nodes);
 
+        let mut nodes = retries;
+        nodes.extend(new_nodes);
         (!nodes.is_empty()).then(|| Command::Dispatch {
             operation: operation.id.clone(),
             step: operation.cursor,

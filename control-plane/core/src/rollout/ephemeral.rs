@@ -99,6 +99,7 @@ pub fn decide_arrival(
     let change = EphemeralChange::Arrive {
         agent,
         facts,
+        // The log position of the name's current registration, to detect an outdated command.
         replaces: known_since(state, node),
     };
     Arrival::New(Box::new(Command::ChangeEphemeral {
@@ -145,7 +146,8 @@ fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
     let config_appliers = state
         .groups
         .values()
-        .filter_map(|group| Some(&group.configs.applier.as_ref()?.0));
+        .filter_map(|group| group.configs.applier.as_ref())
+        .map(|(applier, _grant)| applier);
     entity_appliers
         .chain(config_appliers)
         .any(|applier| applier == node)
@@ -173,10 +175,12 @@ fn plan_node_expiry(
     // Count from the node's arrival at the earliest: the last report may come from a former node of
     // the same name.
     let silent_ms = now.since(fleet.last_seen(node).max(record.joined_at));
-    if fleet.liveness(node, now) != Liveness::Lost || silent_ms < super::fleet::LOST_MS {
+    let is_lost = fleet.liveness(node, now) == Liveness::Lost && silent_ms >= super::fleet::LOST_MS;
+    if !is_lost {
         return None;
     }
 
+    // Identifies the run of the agent that has gone silent.
     let start = || AgentStart {
         nonce: record.nonce.clone(),
         boot: record.boot,

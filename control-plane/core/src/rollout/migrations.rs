@@ -33,7 +33,7 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
 
     let changing_groups: Vec<_> = state
         .live_operations()
-        .filter(|operation| !operation.policy.rehearsal_only && can_bring_older_release(operation))
+        .filter(|operation| can_bring_older_release(operation))
         .map(|operation| &operation.group)
         .collect();
 
@@ -56,6 +56,10 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
 /// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet
 /// does not count: it may need these migrations finished before its own can run.
 fn can_bring_older_release(operation: &Operation) -> bool {
+    // `--dry-run --rehearse` only tests a release, and changes no node.
+    if operation.policy.rehearsal_only {
+        return false;
+    }
     operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
 }
 
@@ -100,9 +104,9 @@ fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     })
 }
 
-/// Whether the node has loaded exactly `wanted`, which is `None` if it should not have the plugin.
-/// It must also have no unmanaged copy that differs from `digest`, and no old workers, which may
-/// still run a former release.
+/// Whether no other release than `digest` can be running on the node: as kctl's plugin, as a copy
+/// that others installed, or in old workers. `wanted` is `digest`, or `None` if the node should not
+/// have the plugin.
 fn is_running_only(
     status: &NodeStatus,
     plugin: &PluginName,

@@ -1,7 +1,7 @@
 //! The history of plugins in a group: one revision for each successful operation, so that it can be
 //! undone.
 //!
-//! An undo is an install that the leader expands from a revision. If it undoes a removal, a last
+//! An undo is an install that the leader builds from a revision. If it undoes a removal, a last
 //! step (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and
 //! deleted.
 
@@ -92,8 +92,8 @@ pub fn last_removal_with_entities<'a>(
         .filter(|revision| revision.is_removal() && !revision.entities.is_empty())
 }
 
-/// The revision that an undo restores by default. That of a removal names the removed release,
-/// which is the one to bring back.
+/// The revision that an undo restores by default: the one before the newest. If the newest is a
+/// removal, it is itself the target, because it names the release that was removed.
 pub fn find_undo_target(history: &[Revision]) -> Option<&Revision> {
     match history {
         [.., newest] if newest.is_removal() => Some(newest),

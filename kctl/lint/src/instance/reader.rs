@@ -94,7 +94,8 @@ fn list_named_values<'a>(program: &Program<'a>) -> impl Iterator<Item = NamedVal
     })
 }
 
-/// All tables of a file share one set of keys, so a key that the file assigns twice is unknown.
+/// Collects the values of table fields, such as `M.prefix = "x"`, by file and field name. It does
+/// not tell a file's tables apart, so a name that the file assigns twice gets an unknown value.
 fn collect_fields<'a>(chunks: &'a [Chunk<'a>]) -> TableFields<'a> {
     let mut fields = TableFields::new();
     for (file, chunk) in chunks.iter().enumerate() {
@@ -103,17 +104,19 @@ fn collect_fields<'a>(chunks: &'a [Chunk<'a>]) -> TableFields<'a> {
         for field in list_named_values(&chunk.program).filter(|named| named.table.is_some()) {
             fields
                 .entry((file, field.name))
-                .and_modify(|known| *known = only(Piece::Unknown))
+                .and_modify(|value| *value = only(Piece::Unknown))
                 .or_insert_with(|| values[field.value].clone());
         }
     }
     fields
 }
 
+/// Finds the `KEY` of each `ngx.shared[KEY]`.
 fn find_dict_keys(program: &Program<'_>) -> Vec<NodeId> {
     let mut keys = Vec::new();
     for node in &program.nodes {
         if let Kind::Element { table, key } = node.kind
+            && let Some(key) = key
             && let Kind::Member {
                 table: owner,
                 name: "shared",
@@ -121,7 +124,7 @@ fn find_dict_keys(program: &Program<'_>) -> Vec<NodeId> {
             } = *program.kind(table)
             && program.last_name(owner) == Some("ngx")
         {
-            keys.extend(key);
+            keys.push(key);
         }
     }
     keys

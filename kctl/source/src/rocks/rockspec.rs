@@ -21,6 +21,10 @@ use crate::host::Host;
 /// The endings by which LuaRocks and kctl recognize the sources in a rock.
 const ENDINGS: [&str; 5] = [".tar.gz", ".tgz", ".tar", ".zip", ".lua"];
 
+fn has_known_ending(path: &str) -> bool {
+    ENDINGS.iter().any(|ending| path.ends_with(ending))
+}
+
 #[derive(Debug)]
 pub struct Rockspec<'a> {
     /// The rockspec's file name.
@@ -141,14 +145,13 @@ impl Rockspec<'_> {
     async fn read_archive_at_path(&self, http: &Downloader) -> Result<Vec<u8>, Fault> {
         let text = &self.source.url;
         let path = text.strip_prefix("file://").unwrap_or(text);
-        if path.is_empty()
-            || path.contains("://")
-            || !ENDINGS.iter().any(|ending| path.ends_with(ending))
-        {
+        let has_unknown_scheme = path.contains("://");
+        if has_unknown_scheme || !has_known_ending(path) {
             return Err(self.source_error(&format!("kctl cannot follow source.url {text:?}")));
         }
         let is_http_server = self.server.path().is_none();
-        let result = if is_http_server && kctl_rocks::is_name(path) {
+        let is_bare_file_name = kctl_rocks::is_name(path);
+        let result = if is_http_server && is_bare_file_name {
             // The rockspecs that kctl writes name an archive that is beside them on the server.
             self.server.fetch_file(http, path, MAX_INNER).await
         } else {
@@ -160,7 +163,7 @@ impl Rockspec<'_> {
     /// What to do about a `source.url` that leads to no file.
     fn bad_url_hint(&self, url: &Url) -> String {
         let redacted_url = download::redact_url(url);
-        if ENDINGS.iter().any(|ending| url.path().ends_with(ending)) {
+        if has_known_ending(url.path()) {
             return "write the URL of the file itself into the rockspec, or one that starts with \
                 git+https://; or clone the repository and pass its directory"
                 .into();
@@ -199,8 +202,7 @@ impl Rockspec<'_> {
         let location = self.source.file.as_deref().unwrap_or(&self.source.url);
         let without_query = location.split(['?', '#']).next().unwrap_or_default();
         let name = without_query.rsplit('/').next().unwrap_or_default();
-        let has_known_ending = ENDINGS.iter().any(|ending| name.ends_with(ending));
-        if has_known_ending && !name.starts_with('.') {
+        if has_known_ending(name) && !name.starts_with('.') {
             name.to_owned()
         } else {
             "sources.tar.gz".to_owned()

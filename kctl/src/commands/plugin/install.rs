@@ -27,7 +27,7 @@ use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{
-    BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted,
+    BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted, UploadMessage,
 };
 use kctl_source::Request;
 
@@ -144,6 +144,7 @@ async fn check_go_plugins(
     {
         return Ok(());
     }
+    // Members below this feature level are too old to store such a plugin.
     ctx.client
         .require_level(Level::FOUR, "a plugin in Go")
         .await?;
@@ -184,16 +185,12 @@ async fn upload_as(
     for CheckedPlugin { package, signature } in plugins {
         let artifact = Bytes::from(package.to_artifact());
         let response = ctx.client.call(|channel| {
-            let messages = messages(package, &artifact, signature).map(move |mut message| {
-                if let Some(Part::Header(header)) = &mut message.part {
-                    header.provisional = provisional;
-                }
-                message
-            });
-            let messages = tokio_stream::iter(messages);
+            let parts = messages(package, &artifact, signature)
+                .map(move |message| set_provisional(message, provisional));
+            let stream = tokio_stream::iter(parts);
             async move {
                 Ok(ArtifactApi::over(channel)
-                    .upload(messages)
+                    .upload(stream)
                     .await?
                     .into_inner())
             }
@@ -201,10 +198,19 @@ async fn upload_as(
         let copies = plural::count(response.await?.copies, "copy");
         uploads.push((copies, package.plugin.to_string()));
     }
+    // Plugins that are stored on the same number of members share a line.
     for copies in merge_facts(uploads, plugins.len()) {
         note!("✔ uploaded   {copies}");
     }
     Ok(())
+}
+
+/// An upload is a header followed by chunks of the artifact. Only the header has the flag.
+fn set_provisional(mut message: UploadMessage, provisional: bool) -> UploadMessage {
+    if let Some(Part::Header(header)) = &mut message.part {
+        header.provisional = provisional;
+    }
+    message
 }
 
 /// Sends the install request to the leader. `dry_run` is either the user's `--dry-run`, or set for

@@ -39,26 +39,22 @@ pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) 
     ) + &describe_details(&[(view, note)])
 }
 
-/// The result of many installs.
+/// The result of many installs. Plugins with the same node counts share a line.
 pub fn describe_installs(installs: &[Success<'_>]) -> String {
     let releases_with_node_counts = installs.iter().map(|(view, _)| {
-        (
-            count_loaded_nodes(view),
-            format!("{} {}", view.plugins.join(" "), view.version),
-        )
+        let release = format!("{} {}", view.plugins.join(" "), view.version);
+        (count_loaded_nodes(view), release)
     });
-    let lines =
-        group_by_key(releases_with_node_counts)
-            .into_iter()
-            .map(|((loaded, all), releases)| {
-                format!(
-                    "{} {} loaded on {loaded}/{}: {}.",
-                    plural::count(releases.len(), "plugin"),
-                    plural::verb(releases.len(), "are"),
-                    plural::count(all, "node"),
-                    join_names(&releases)
-                )
-            });
+    let mut lines = Vec::new();
+    for ((loaded, all), releases) in group_by_key(releases_with_node_counts) {
+        lines.push(format!(
+            "{} {} loaded on {loaded}/{}: {}.",
+            plural::count(releases.len(), "plugin"),
+            plural::verb(releases.len(), "are"),
+            plural::count(all, "node"),
+            join_names(&releases)
+        ));
+    }
     prefix_lines("✔ ", lines) + &describe_details(installs)
 }
 

@@ -66,19 +66,11 @@ impl Kong {
         let cli = self.cli(running_processes)?;
         let directory = self.working_dir();
 
-        let result = match self
-            .next_start_environment(&cli, &conf, wanted, start_variables)
-            .await
-        {
-            Ok(environment) => {
-                let runner =
-                    self.preflight_runner(&cli, &environment, &directory, Preflight::Parse);
-                runner.test_change(&edited, &conf.text).await
-            }
-            Err(failure) => Err(failure),
-        };
+        let result = self
+            .test_edited_conf(&cli, &conf, &edited, &directory, wanted, start_variables)
+            .await;
         let failure = match result {
-            Ok(_) => return Ok(LoadVerdict::Loads),
+            Ok(()) => return Ok(LoadVerdict::Loads),
             Err(failure) if is_inconclusive(&failure.code) => return Err(failure),
             Err(failure) => failure,
         };
@@ -87,6 +79,24 @@ impl Kong {
         self.test_bundled_only(&cli, &conf, &directory, start_variables)
             .await?;
         Ok(LoadVerdict::Rejected(failure))
+    }
+
+    /// Tests `edited`, which is `conf` with the `wanted` plugins.
+    async fn test_edited_conf(
+        &self,
+        cli: &Cli,
+        conf: &ConfFile,
+        edited: &[u8],
+        directory: &Path,
+        wanted: &WantedPlugins,
+        start_variables: &Environment,
+    ) -> Result<(), Failure> {
+        let environment = self
+            .next_start_environment(cli, conf, wanted, start_variables)
+            .await?;
+        let runner = self.preflight_runner(cli, &environment, directory, Preflight::Parse);
+        runner.test_change(edited, &conf.text).await?;
+        Ok(())
     }
 
     /// Starts a scratch Kong with the node's settings, but only with Kong's bundled plugins.

@@ -7,6 +7,8 @@
 //! One `prepare` in a scratch prefix shows whether that would happen to settings
 //! (`conf/effective.rs`) or to nginx's files (`conf/rendered.rs`). Its result is kept while the
 //! master, the settings and the template stay the same.
+//!
+//! `prepared` has the settings of the last real `kong prepare`, from `.kong_env`.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
@@ -100,10 +102,9 @@ impl Kong {
             )
             .await?;
 
-        let rendered = NginxFiles::read(
-            &scratch.prefix(),
-            prepared.get("prefix").map_or(self.prefix(), Path::new),
-        );
+        // The files name the scratch prefix. For the comparison, `read` puts in the real one.
+        let real_prefix = prepared.get("prefix").map_or(self.prefix(), Path::new);
+        let rendered = NginxFiles::read(&scratch.prefix(), real_prefix);
         rendered.main_only().check(
             self.prefix(),
             cli.template_path(),
@@ -157,6 +158,7 @@ impl Kong {
             .environment()
             .infer(&renderer, text, prepared, master)
             .await;
+        // Settings may differ because another version of Kong was installed meanwhile. Say so then.
         let inferred = inferred.map_err(|failure| self.runtime.explain_by_upgrade(failure))?;
         // In a container, also pass on the variables that Kong was started with, because
         // migrations read `KONG_DATABASE` from the result.

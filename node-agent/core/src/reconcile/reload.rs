@@ -5,7 +5,7 @@
 //! these changes. A *preflight* is the test of such a list in a temporary Kong.
 //!
 //! *Companions* are plugins that ship the same Lua module. If that module changes, they must all
-//! change in one reload.
+//! change in one reload. A *grant* identifies the leader's permission for one plugin's change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,15 +103,15 @@ pub(super) fn choose_reload_batch<'a>(
 
 /// Plans one reload for the plugins in `batch`, or the preflight that it still needs.
 pub(super) fn plan_reload(batch: &[&PluginPlanner<'_>], observed: &NodeObservation) -> Action {
-    // The new list is the proven one with the batch's changes. It has no link directory yet.
-    let mut plugins = BTreeMap::new();
+    let mut grants = BTreeMap::new();
     let mut wanted = observed.proven.clone();
+    // Each list has its own directory of links to the plugins' files. The new list has none yet.
     wanted.link_dir = None;
     for planner in batch {
-        plugins.insert(planner.plugin.clone(), planner.spec.grant);
+        grants.insert(planner.plugin.clone(), planner.spec.grant);
         wanted.change(planner.plugin, planner.spec.enabled.as_ref());
-        // kctl had replaced the user's own copy of the plugin, and that is being rolled back. Keep
-        // the name in kong.conf, so that Kong loads the user's copy again.
+        // kctl had replaced the user's own copy of the plugin, and that is being rolled back. So
+        // take the name off those to remove from kong.conf, and Kong loads the user's copy again.
         if planner.returns_to_users_copy() {
             wanted.unlisted.remove(planner.plugin);
         }
@@ -129,10 +129,13 @@ pub(super) fn plan_reload(batch: &[&PluginPlanner<'_>], observed: &NodeObservati
         .max();
     match preflight {
         Some(how) => Action::Preflight {
-            plugins,
+            plugins: grants,
             wanted,
             how,
         },
-        None => Action::Enact { plugins, wanted },
+        None => Action::Enact {
+            plugins: grants,
+            wanted,
+        },
     }
 }

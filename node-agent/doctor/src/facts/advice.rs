@@ -1,4 +1,4 @@
-//! Words the parts of advice that many checks share: where a setting is, and which command makes
+//! Builds the parts of advice that many checks share: where a setting is, and which command makes
 //! Kong load it. Both depend on the version of Kong, and on whether a file or variables configure
 //! it.
 
@@ -55,7 +55,7 @@ impl Facts {
     /// `-c CONF -p PREFIX`, for commands that are shown.
     pub fn flags(&self) -> String {
         let mut flags = self.conf_flag();
-        // For a version of Kong without a prepared configuration, the file itself sets the prefix.
+        // Kong before 0.9 has no `prepared_file`, such as `.kong_env`. Its file sets the prefix.
         if self.dialect.prepared_file.is_some() {
             flags += &format!(" -p {}", self.prefix.display());
         }

@@ -1,8 +1,8 @@
 //! Parses a file of Lua into a [`Program`], by recursive descent.
 //!
 //! The parser accepts any bytes, because a plugin with a syntax error must still be packed before
-//! the linter can report the error. It does without a missing token, and skips a token that fits
-//! nowhere. Members read uploads with it, so its recursion is limited.
+//! the linter can report the error. It goes on after a missing token, and skips a token that fits
+//! nowhere. The control plane parses untrusted uploads with it, so its recursion is limited.
 
 mod expressions;
 mod statements;
@@ -68,6 +68,7 @@ struct Parser<'a, 'p> {
     at: usize,
     /// The number of open blocks and expressions.
     depth: usize,
+    /// Where the next node is: in which function, and whether in an `if` or a table.
     context: Context,
     variables: Variables<'a>,
     syntax: Syntax,
@@ -97,7 +98,9 @@ impl<'a> Parser<'a, '_> {
     /// Reads the next token if it has this text.
     fn accept(&mut self, text: &str) -> bool {
         let is_next = self.peek(0) == text;
-        self.at += usize::from(is_next);
+        if is_next {
+            self.at += 1;
+        }
         is_next
     }
 
@@ -180,6 +183,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
+    /// Declares a local variable. Each links to the previous one that is still in scope (`outer`).
     fn declare(&mut self, name: &'a str) -> NodeId {
         let outer = self.variables.last_local();
         let local = self.add(Kind::Local { name, outer });

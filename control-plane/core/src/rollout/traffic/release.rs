@@ -107,6 +107,7 @@ impl<'a> ReleaseTraffic<'a> {
             group: &self.operation.group,
             key: &route_watches::operation_key(self.operation),
             changed_at: *loaded_at,
+            // A reload takes effect at once: from then on, all new requests meet the release.
             served_at: *loaded_at,
         };
         let peers = self.peers_of(node);
@@ -125,8 +126,9 @@ impl<'a> ReleaseTraffic<'a> {
         Some(judged)
     }
 
-    /// Chooses how long a node waits for the plugin's routes. Their clients may use only some
-    /// nodes, so any wave can be the first to serve a route with the release.
+    /// Chooses how long to watch the plugin's routes on a node: briefly if earlier waves have
+    /// checked them all. A route's clients may use only some nodes, so even a late wave can be the
+    /// first to serve that route with the release.
     pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
         let has_earlier_wave_seen_routes = self
             .list_routes_of_earlier_waves()

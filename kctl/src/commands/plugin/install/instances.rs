@@ -1,10 +1,10 @@
 //! Applies `--as` and `--priority` to a plugin that is installed already.
 //!
 //! An instance is a copy of a plugin under another name; see [`crate::instance`]. Both options
-//! rewrite the plugin's files, so kctl downloads the installed release to see which it was given.
+//! rewrite the plugin's files, so kctl downloads the installed release to see how it was installed.
 //!
-//! [`Changes::of`] reads both from a package: the `original` plugin's name, and the `priority`. In
-//! a [`Source`], `choice.instance` is the value of `--as`.
+//! After `install auth --as auth-b --priority 5`, [`Changes::of`] finds the `original` name `auth`
+//! and the `priority` 5 in the package. In a [`Source`], `choice.instance` is the value of `--as`.
 
 use kctl_lint::instance;
 use kctl_lint::instance::Changes;
@@ -38,11 +38,8 @@ pub(super) async fn prepare_instance_upgrade(
     }
     let name = loaded.package.plugin.as_str();
     let group = group_name(&request.group);
-    let installed = group_plugins(ctx, group)
-        .await?
-        .into_iter()
-        .find(|p| p.name == name);
-    let Some(view) = installed else {
+    let plugins = group_plugins(ctx, group).await?;
+    let Some(view) = plugins.into_iter().find(|view| view.name == name) else {
         return Ok(loaded);
     };
     let is_same_release = view.digest == loaded.package.digest().to_string();
@@ -52,7 +49,8 @@ pub(super) async fn prepare_instance_upgrade(
 
     let installed = release::download(&ctx.client, &view.digest, &view.version).await?;
     let original = Changes::of(&loaded.package).original;
-    if Changes::of(&installed).original == original {
+    let is_copy_of_same_plugin = Changes::of(&installed).original == original;
+    if is_copy_of_same_plugin {
         return keep_priority(source, loaded, &installed);
     }
     // `adopt` is the request's name for --replace.
@@ -115,12 +113,15 @@ pub(super) async fn avoid_version_conflict(
     }
     let same_version =
         catalogue::find_version(ctx, package.plugin.as_str(), &package.version).await;
-    let Some(other) = same_version.filter(|other| other.digest != package.digest().to_string())
-    else {
+    let Some(listing) = same_version else {
         return Ok(());
     };
+    let is_already_uploaded = listing.digest == package.digest().to_string();
+    if is_already_uploaded {
+        return Ok(());
+    }
 
-    let other = release::download(&ctx.client, &other.digest, &other.version).await?;
+    let other = release::download(&ctx.client, &listing.digest, &listing.version).await?;
     let Some(OptionChange { suffix, difference }) = find_option_change(package, priority, &other)
     else {
         return Ok(());
@@ -171,7 +172,7 @@ fn find_option_change(
 }
 
 fn differs_only_in_priority(package: &Package, priority: i32, other: &Package) -> bool {
-    instance::with_priority(other, priority).is_ok_and(|other| other.digest() == package.digest())
+    instance::with_priority(other, priority).is_ok_and(|copy| copy.digest() == package.digest())
 }
 
 fn have_same_executables(one: &Package, other: &Package) -> bool {

@@ -56,17 +56,14 @@ impl Watcher {
     }
 }
 
-/// A rockspec's sources are beside it.
+/// The path to watch for a source. For a rockspec, that is its whole directory.
 fn root_of(source: PathBuf) -> PathBuf {
+    let is_rockspec = source
+        .extension()
+        .is_some_and(|ending| ending == "rockspec");
     match source.parent() {
-        Some(dir)
-            if source
-                .extension()
-                .is_some_and(|ending| ending == "rockspec") =>
-        {
-            // The parent of a bare file name is empty, which `read_dir` rejects.
-            Path::new(".").join(dir)
-        }
+        // The parent of a bare file name is empty, which `read_dir` rejects.
+        Some(dir) if is_rockspec => Path::new(".").join(dir),
         _ => source,
     }
 }
@@ -76,7 +73,11 @@ fn list_files(roots: &[PathBuf]) -> Vec<PathBuf> {
     let mut files = roots.to_vec();
     let mut directories = roots.to_vec();
     while let Some(dir) = directories.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        // A root may be a file, and a directory may just have been deleted.
+        let Ok(entries) = fs::read_dir(dir) else {
+            continue;
+        };
+        for entry in entries.flatten() {
             if entry.file_name().as_encoded_bytes().starts_with(b".") {
                 continue;
             }

@@ -5,6 +5,8 @@
 //! Kong reaches a plugin server through a unix socket, and learns its plugins by running its *query
 //! command*. Three things can get in the way: a Lua plugin of the same name, a server of the user
 //! with the same plugin, and workers that cannot connect to the socket.
+//!
+//! `prepared` has the settings in Kong's `.kong_env`, and `tree` its master and workers.
 
 use std::time::Duration;
 
@@ -145,7 +147,9 @@ impl Kong {
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
-        if !server.clients().is_any_serving(tree) {
+        // A *serving* worker takes new connections, unlike one that finishes after a reload.
+        let workers_of_server = server.clients();
+        if !workers_of_server.is_any_serving(tree) {
             let message = format!("Kong's workers use a former server of {}", server.plugin);
             return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
         }

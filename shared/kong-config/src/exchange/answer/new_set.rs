@@ -18,7 +18,8 @@ use crate::scope::Index;
 use crate::secret::contains_mask;
 
 impl Question {
-    /// The new set, with the ids that the comparison chose, and Kong's values in place of masks.
+    /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
+    /// chose for it, and Kong's values in place of masks.
     pub(super) fn build_set(
         &self,
         entries: &[&Entry],
@@ -40,27 +41,29 @@ impl Question {
         };
         set.record_changes(&comparison.changes, &live_rows);
 
-        for (number, entry) in entries.iter().enumerate() {
+        for (position, entry) in entries.iter().enumerate() {
             let mut entry = Entry::clone(entry);
             // The comparison chose no id for an entry with a problem, which is stored unchanged.
-            if let Some(id) = comparison.ids.get(&number) {
-                let live_row = live_rows.get(id.as_str()).copied();
-                entry.id = Some(id.clone());
-                set.record_parents(id, &entry, index);
-                set.take_ownership(id, live_row, kong, index);
+            let Some(id) = comparison.ids.get(&position) else {
+                set.entries.push(entry);
+                continue;
+            };
+            let live_row = live_rows.get(id.as_str()).copied();
+            entry.id = Some(id.clone());
+            set.record_parents(id, &entry, index);
+            set.take_ownership(id, live_row, kong, index);
 
-                // Without a database, the ids of objects can differ from node to node, so the
-                // entry must refer to them by name.
-                if kong.declarative {
-                    entry.scope = index.to_portable(&entry.scope);
-                }
+            // Without a database, the ids of objects can differ from node to node, so the entry
+            // must refer to them by name.
+            if kong.declarative {
+                entry.scope = index.to_portable(&entry.scope);
+            }
 
-                // The real secrets are in the body of the change. An entry without a change takes
-                // them from Kong's entity.
-                let new_body = new_bodies.get(id.as_str()).copied();
-                if let Some(body) = new_body.or(live_row.map(|row| &row.fields)) {
-                    unmask_config(&mut entry, body);
-                }
+            // The real secrets are in the body of the entry's change, or else in Kong's entity.
+            if let Some(body) = new_bodies.get(id.as_str()) {
+                unmask_config(&mut entry, body);
+            } else if let Some(row) = live_row {
+                unmask_config(&mut entry, &row.fields);
             }
             set.entries.push(entry);
         }

@@ -31,6 +31,8 @@ use super::entities::Chunks;
 use crate::access::{Privilege, caller, ensure_own_node, wait_for_token};
 
 const MAX_REPORTED_CHARS: usize = 1100;
+/// An agent counts its own starts, but a `BootRequest` does not carry that number.
+const UNKNOWN_BOOT_COUNTER: u64 = 0;
 
 /// The desired state (*spec*) with which an ephemeral node starts its Kong.
 struct SpecForBoot {
@@ -183,13 +185,13 @@ impl Api {
         request: pb::FailedStartRequest,
     ) -> Result<pb::FailedStartResponse, Fault> {
         self.confirm_leadership().await?;
-        let boot = request.boot.unwrap_or_default();
+        let boot_request = request.boot.unwrap_or_default();
         // A caller may report a failed start if it may fetch the group's plugins.
-        let spec = self.authorize_and_build_spec(&boot).await?.spec;
+        let spec = self.authorize_and_build_spec(&boot_request).await?.spec;
 
         let pb::Failure { code, message, .. } = request.failure.unwrap_or_default();
-        let start = FailedStart {
-            group: GroupName::parse(&boot.group)?,
+        let failed_start = FailedStart {
+            group: GroupName::parse(&boot_request.group)?,
             kong_version: sanitize(kong_numbers(&request.kong_version)),
             plugin: sanitize(&request.plugin),
             release: request.digest.parse().ok(),
@@ -197,12 +199,12 @@ impl Api {
         };
         tracing::warn!(
             node = %spec.node,
-            plugin = start.plugin,
-            failure = %start.failure,
+            plugin = failed_start.plugin,
+            failure = %failed_start.failure,
             "a Kong did not start"
         );
         self.inventory
-            .report_failed_start(spec.node, start, Timestamp::now());
+            .report_failed_start(spec.node, failed_start, Timestamp::now());
         Ok(pb::FailedStartResponse {})
     }
 
@@ -236,10 +238,9 @@ impl Api {
     ) -> Result<SpecForBoot, Fault> {
         let node = NodeId::parse(&request.node)?;
         let group = GroupName::parse(&request.group)?;
-        // This request does not number the agent's start, so `boot` is a placeholder.
         let start = AgentStart {
             nonce: request.install_nonce.clone(),
-            boot: 0,
+            boot: UNKNOWN_BOOT_COUNTER,
         };
         let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
 

@@ -36,7 +36,9 @@ use kctl_shared::time::Timestamp;
 #[derive(Clone, Copy, Debug)]
 pub struct ViewSources<'a> {
     pub state: &'a ClusterState,
+    /// What the nodes have last reported to the leader.
     pub fleet: &'a Fleet,
+    /// Why operations wait.
     pub report: &'a WaitingReport,
     pub now: Timestamp,
 }
@@ -51,25 +53,9 @@ impl ViewSources<'_> {
             .collect();
         operations.sort_by_key(|operation| operation.created_at.map(|t| (t.seconds, t.nanos)));
 
-        // Some conditions of a node follow from the reports of other nodes, so only this view has
-        // them.
-        let plugins_in_use = in_use::collect_by_database(self);
-        let mut plane_conditions = data_planes::find_lost_planes(self);
-        let mut nodes = Vec::new();
-        for id in &self.node_ids() {
-            let mut node = self.node(id);
-            if let Some(status) = self.fleet.status(id) {
-                node.conditions
-                    .extend(in_use::find_missing(&plugins_in_use, status));
-            }
-            node.conditions
-                .extend(plane_conditions.remove(id).unwrap_or_default());
-            nodes.push(node);
-        }
-
         let view = v1::StatusView {
             cluster: Some(cluster),
-            nodes,
+            nodes: self.nodes_with_indirect_conditions(),
             plugins: self.plugins(),
             operations,
             groups: self.groups(),
@@ -79,6 +65,25 @@ impl ViewSources<'_> {
             attention: attention::list(&view),
             ..view
         }
+    }
+
+    /// All nodes, each with the problems (*conditions*) that only the reports of other nodes show:
+    /// it lacks a plugin that its database uses, or a data plane gets no configuration.
+    fn nodes_with_indirect_conditions(&self) -> Vec<v1::NodeView> {
+        let plugins_in_use = in_use::collect_by_database(self);
+        let mut data_plane_conditions = data_planes::find_lost_planes(self);
+        let mut nodes = Vec::new();
+        for id in &self.node_ids() {
+            let mut node = self.node(id);
+            if let Some(status) = self.fleet.status(id) {
+                node.conditions
+                    .extend(in_use::find_missing(&plugins_in_use, status));
+            }
+            node.conditions
+                .extend(data_plane_conditions.remove(id).unwrap_or_default());
+            nodes.push(node);
+        }
+        nodes
     }
 }
 

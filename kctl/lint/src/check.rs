@@ -126,24 +126,25 @@ fn describe_death(death: &Death, file: &str) -> RawFinding {
     RawFinding::new(rule, file, format!("loading was stopped: {death}"))
 }
 
-/// The job for a package, and the contents of its files.
+/// The job for a package, and the contents of its files. These include the packed modules from
+/// outside the plugin's directory, under the paths at which Lua would find them.
 pub(super) fn build_job<'a>(
     loaded: &'a LoadedPackage,
     kong: &KnownKong,
 ) -> (PluginJob, Vec<&'a [u8]>) {
     let package = &loaded.package;
-    // This includes the modules beside the plugin, under the paths at which Lua would find them.
     let mut files = Vec::new();
     let mut contents = Vec::new();
     // A loader is the Lua file that kctl writes for a C module. The linter only imitates such
     // modules, so it must not run the loader.
-    for (key, bytes) in package
+    for (path_in_release, bytes) in package
         .installed_files()
         .filter(|(_, bytes)| !is_loader(bytes))
     {
         files.push(FileHeader {
-            chunk: user_path(loaded, &key),
-            key,
+            // Lua's error messages show this name.
+            chunk: user_path(loaded, &path_in_release),
+            key: path_in_release,
             size: bytes.len(),
         });
         contents.push(bytes);
@@ -152,6 +153,7 @@ pub(super) fn build_job<'a>(
     let job = PluginJob {
         configs: Vec::new(),
         plugin: package.plugin.to_string(),
+        // `kong` is only Kong's version; `known` also has its modules.
         kong: kong.into(),
         known: kong.clone(),
         files,
@@ -195,8 +197,8 @@ fn list_possible_modules(file: &str) -> Vec<(String, String)> {
         return Vec::new();
     };
     let stem = stem.strip_suffix("/init").unwrap_or(stem);
-    let starts = std::iter::once(0).chain(stem.match_indices('/').map(|(at, _)| at + 1));
-    starts
+    let segment_starts = std::iter::once(0).chain(stem.match_indices('/').map(|(at, _)| at + 1));
+    segment_starts
         .take(MAX_LUA_ROOTS)
         .map(|at| (stem[at..].replace('/', "."), file.to_owned()))
         .collect()

@@ -13,8 +13,11 @@ use kctl_shared::spec::StepWord;
 use super::{count_verified_nodes, describe_wait, render_traffic_table};
 use crate::output::{MAX_WIDTH, fold, fold_to};
 
-/// Widest bar on a terminal.
-const BAR_WIDTH: u64 = 18;
+/// The title, the bar, the count of verified nodes and of all nodes, and a message.
+const STEP_TEMPLATE: &str = "{prefix:12} {bar:18} {pos}/{len}  {msg}";
+const NOTES_TEMPLATE: &str = "{msg}";
+/// indicatif wants a length for a new bar. A step's bar then gets its number of nodes instead.
+const INITIAL_LENGTH: u64 = 18;
 
 /// The most characters that the title, the bar and the count of nodes take.
 const MESSAGE_COLUMN: usize = 50;
@@ -51,13 +54,13 @@ impl Bars {
         let lines: Vec<_> = lines.iter().map(|line| format!("{label}{line}")).collect();
         let notes = self
             .notes
-            .get_or_insert_with(|| self.display.add(new_bar(1, "{msg}")));
+            .get_or_insert_with(|| self.display.add(new_bar(NOTES_TEMPLATE)));
         notes.set_message(fold(&lines.join("\n")));
     }
 
     fn update_step(&mut self, index: usize, step: &StepView, label: &str) {
         let bar = self.by_step.entry(index).or_insert_with(|| {
-            let bar = new_bar(BAR_WIDTH, "{prefix:12} {bar:18} {pos}/{len}  {msg}");
+            let bar = new_bar(STEP_TEMPLATE);
             self.display
                 .add(bar.with_prefix(format!("{label}{}", step_title(step))))
         });
@@ -86,9 +89,9 @@ impl Bars {
     }
 }
 
-fn new_bar(length: u64, template: &str) -> ProgressBar {
+fn new_bar(template: &str) -> ProgressBar {
     let style = BarStyle::with_template(template).unwrap_or_else(|_| BarStyle::default_bar());
-    ProgressBar::new(length).with_style(style)
+    ProgressBar::new(INITIAL_LENGTH).with_style(style)
 }
 
 fn describe_step(step: &StepView) -> String {
@@ -105,7 +108,7 @@ fn describe_step(step: &StepView) -> String {
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
 fn describe_waits(view: &OperationView) -> Vec<String> {
-    // Each wait gets its own line, so none stands for further nodes.
+    // `describe_wait` can count other nodes with the same wait. Here each has its own line.
     let other_nodes = 0;
     view.waiting_on
         .iter()

@@ -1,4 +1,7 @@
 //! Rewrites the options and operands of other tools, until clap accepts a line.
+//!
+//! For example, `--json` becomes `-o json`. A [`Line`] is a command line: the words that name the
+//! command, and the arguments after them (`rest`).
 
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
@@ -69,6 +72,7 @@ fn move_version(command: &Command, line: &Line) -> Option<Line> {
             moved.rest.extend(["--as-version".to_owned(), version]);
         }
         Some(name) => *name = format!("{name}@{version}"),
+        // There is no name to attach the version to, so it becomes an operand.
         None => moved.rest.push(version),
     }
     Some(moved)
@@ -93,21 +97,30 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
         .rest
         .iter()
         .rposition(|arg| arg.split('=').next() == Some(rejected))?;
-    let (replacements, value) = if rejected.starts_with('-') {
-        let attached = line.rest[at].split_once('=').map(|(_, value)| value);
-        let value = match attached {
-            // A switch that is turned off has no counterpart.
-            Some("false") => return None,
-            // kctl's switches take no value.
-            Some("true") => None,
-            other => other,
-        };
-        (translate_option(rejected), value)
-    } else {
+    if !rejected.starts_with('-') {
         // An unexpected operand may be the value of an option, such as 2 for `--to 2`.
-        (OPERAND_OPTIONS.to_vec(), Some(rejected))
-    };
+        return Some(list_variants(command, line, at, &OPERAND_OPTIONS, Some(rejected)));
+    }
 
+    let attached_value = line.rest[at].split_once('=').map(|(_, value)| value);
+    // kctl's switches take no value. So `--json=true` loses it, and `--json=false` has no repair.
+    if attached_value == Some("false") {
+        return None;
+    }
+    let value = attached_value.filter(|value| *value != "true");
+    let replacements = translate_option(rejected);
+    Some(list_variants(command, line, at, &replacements, value))
+}
+
+/// Returns a copy of `line` for each replacement that `command` accepts. In it, that replacement
+/// and `value` take the place of the argument `line.rest[at]`.
+fn list_variants(
+    command: &Command,
+    line: &Line,
+    at: usize,
+    replacements: &[&str],
+    value: Option<&str>,
+) -> Vec<Line> {
     let mut variants = Vec::new();
     for replacement in replacements {
         let words: Vec<_> = replacement.split_whitespace().collect();
@@ -123,7 +136,7 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
             variants.push(variant);
         }
     }
-    Some(variants)
+    variants
 }
 
 fn has_option(command: &Command, text: &str) -> bool {

@@ -163,17 +163,19 @@ fn look_up<T: Copy>(table: &[(&str, T)], word: &str) -> Vec<T> {
         .collect()
 }
 
-/// How far-fetched it is that `typed` means `name`: 0 for the word itself, `None` if it cannot.
+/// How far-fetched it is that `typed` means `name`: 0 for the word itself, 1 for its singular, and
+/// from 2 on for its synonyms. `None` if it cannot mean `name`.
 pub fn measure_distance(typed: &str, name: &str) -> Option<usize> {
-    let synonyms = look_up(SYNONYMS, typed).join(" ");
-    [typed, singular(typed)]
-        .into_iter()
-        .chain(synonyms.split(' '))
-        .position(|meaning| meaning == name)
+    let mut meanings = vec![typed, singular(typed)];
+    for synonyms in look_up(SYNONYMS, typed) {
+        meanings.extend(synonyms.split(' '));
+    }
+    meanings.iter().position(|meaning| *meaning == name)
 }
 
+/// Advice for a word or option that kctl lacks.
 pub fn find_alternative(word: &str) -> Option<&'static str> {
-    look_up(ELSEWHERE, word).pop()
+    look_up(ELSEWHERE, word).last().copied()
 }
 
 pub fn translate_option(option: &str) -> Vec<&'static str> {

@@ -77,8 +77,8 @@ impl Scratch {
         Ok(Self { directory, rights })
     }
 
-    /// As [`Self::new`], for a command that runs nginx: with links to the files that a template
-    /// needs in its prefix.
+    /// As [`Self::new`], for a command that runs nginx: with links to the files that a custom
+    /// nginx template needs in its prefix.
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
@@ -211,7 +211,7 @@ impl Scratch {
     /// Replaces `from` by `to` in the files that Kong has rendered here.
     #[expect(clippy::disallowed_methods, reason = "it runs with Kong's rights")]
     fn replace_rendered(&self, from: &str, to: &str) -> io::Result<()> {
-        for entry in fs::read_dir(self.prefix()).into_iter().flatten().flatten() {
+        for entry in list_entries(self.prefix()) {
             let is_rendered = entry
                 .file_name()
                 .to_str()
@@ -263,11 +263,7 @@ pub fn remove_leftovers(prefix: &Path) {
     let directory_name_start = directory_name_start(prefix);
     let owners = list_trusted_owners(prefix);
 
-    let entries = fs::read_dir(std::env::temp_dir())
-        .into_iter()
-        .flatten()
-        .flatten();
-    for entry in entries {
+    for entry in list_entries(std::env::temp_dir()) {
         if !entry
             .file_name()
             .to_string_lossy()
@@ -290,6 +286,11 @@ pub fn remove_leftovers(prefix: &Path) {
             );
         }
     }
+}
+
+/// The entries of a directory, as far as they can be read.
+fn list_entries(directory: PathBuf) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
 /// The uids of the agent, of the owner of the node's `prefix`, and of its running master.
@@ -317,8 +318,9 @@ fn kill_all(prefix: &Path) {
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);
         // A master that is still starting may have forked since, so kill its process group too.
-        let _group_may_be_empty =
-            Pid::from_raw(tree.master.pid).map(|group| kill_process_group(group, Signal::KILL));
+        if let Some(group) = Pid::from_raw(tree.master.pid) {
+            let _group_may_be_empty = kill_process_group(group, Signal::KILL);
+        }
         children
             .into_iter()
             .for_each(|pid| signal(pid, Signal::KILL));

@@ -68,8 +68,10 @@ pub(super) fn roll_back(
 
     // The new steps must not wait for leaving or silent nodes.
     maintenance::drop_non_staying_nodes(state, id);
-    // If no step is left, have the agents compare the plugin's configurations again.
+    // Without steps, the operation is *finishing*: agents compare the plugin's configurations with
+    // those in Kong again. This call does nothing while steps are left.
     configs::begin_finishing(state, at, id);
+    // The nodes' desired state has changed with this log entry.
     state.generation = at.index;
     Ok(if ends_at_once {
         lifecycle::end(state, at, id, Phase::Aborted)

@@ -10,8 +10,9 @@
 //! Lua passes a file its own module name as `...`. A name that is derived from `...` changes by
 //! itself when [`super::rename`] moves the file, and so needs no edit.
 //!
-//! A parsed file is a list of *nodes*, each after its operands, so one pass evaluates them all. A
-//! *loader* is `require`, or a wrapper such as `function import(name) return require(name) end`.
+//! A [`Chunk`] is a parsed file: a list of *nodes*, in which operands come before their operation,
+//! so one pass evaluates them all. A file's number is its index in `chunks`. A *loader* is
+//! `require`, or a wrapper such as `function import(name) return require(name) end`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -165,7 +166,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             .is_some_and(|node| matches!(node.kind, Kind::Varargs) && !node.context.is_in_function)
     }
 
-    /// Whether the table is `{ ... }`. The items of a table follow it in the list of nodes.
+    /// Whether the table is `{ ... }`. Unlike operands, a table's items come after its own node.
     fn begins_with_module_name(&self, table: NodeId) -> bool {
         let first_item = table + 1;
         self.is_module_name(first_item)
@@ -190,7 +191,8 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         {
             return Some(only(Piece::Parameter(local)));
         }
-        Some(self.values[self.program.last_assignment(node)?].clone())
+        let assignment = self.program.last_assignment(node)?;
+        Some(self.values[assignment].clone())
     }
 
     /// Only loaders and `string.format` are understood.
@@ -198,9 +200,10 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         let (&first, others) = arguments.split_first()?;
         // `require "constants"` returns a table of that file.
         if self.is(function, Piece::Loader) {
-            let (module, None) = split_known_prefix(&self.values[first]) else {
+            let (module, unknown_piece) = split_known_prefix(&self.values[first]);
+            if unknown_piece.is_some() {
                 return None;
-            };
+            }
             return Some(only(Piece::Table(file_of(self.chunks, &module)?)));
         }
 
@@ -281,7 +284,9 @@ fn find_first_parameters(program: &Program<'_>) -> BTreeSet<NodeId> {
             continue;
         };
         let is_named = match form {
+            // `function f(a)`, but not `function t.f(a)`.
             Form::Definition => program.variable(target).is_some(),
+            // `local f = …`
             Form::Single => matches!(program.kind(target), Kind::Local { .. }),
             Form::Other => false,
         };

@@ -30,7 +30,7 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     if !is_harmless && !args.yes {
         confirm(&args)?;
     }
-    // An older leader would ignore these options.
+    // An older leader would ignore these options, so check the cluster's feature level first.
     if args.cancel {
         ctx.client.require_level(Level::THREE, "--cancel").await?;
     } else if args.keep_plugins {
@@ -62,6 +62,7 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
 }
 
 /// The result of a command that does not wait for the agent; `None` if it has to wait.
+/// It is printed as `✔ NODE RESULT`, or in a dry run as `✔ NODE would be: RESULT`.
 fn describe_immediate_result(args: &DecommissionArgs) -> Option<&'static str> {
     let dry_run = args.change.dry_run;
     if args.attest {
@@ -135,7 +136,7 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
     }
 }
 
-/// How far the decommission of a node is that the cluster still lists.
+/// The state of a decommission, according to the cluster's view of the node.
 enum Progress {
     Leaving,
     Gone,

@@ -32,23 +32,8 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
         out.push('\n');
         out.push_str(&describe_plugins(printer, view));
     }
-    out.push_str(&describe_fallbacks(&view.nodes));
-    let unmanaged = attention::unmanaged_lua_plugins(view);
-    if !unmanaged.is_empty() {
-        out.push_str("\nINSTALLED BY HAND\n");
-        out.extend(unmanaged.into_iter().map(describe_unmanaged));
-    }
-    let external = attention::external_plugins(view);
-    if !external.is_empty() {
-        out.push_str("\nEXTERNAL PLUGINS\n");
-        out.extend(external.into_iter().map(|mut plugin| {
-            format!(
-                "  · {}   a plugin server runs it\n",
-                sort_nodes_and_describe(&mut plugin)
-            )
-        }));
-    }
-
+    out.push_str(&describe_starts_without_members(&view.nodes));
+    out.push_str(&describe_unmanaged_plugins(view));
     out + &describe_operations(printer, view)
 }
 
@@ -73,10 +58,10 @@ fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
         let shown = &exceptions[..exceptions.len().min(limit)];
         out.push_str(&printer.render_table(&plugin_table(shown, &view.nodes, wide)));
     }
-    out + &count_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
+    out + &mention_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
 }
 
-fn count_hidden_exceptions(total: usize, limit: usize) -> String {
+fn mention_hidden_exceptions(total: usize, limit: usize) -> String {
     match total.saturating_sub(limit) {
         0 => String::new(),
         more => format!("and {}; ", plural::count(more, "more exception")),
@@ -230,7 +215,7 @@ fn describe_nodes(printer: &Printer, view: &StatusView) -> String {
     if !exceptions.is_empty() {
         out.push_str(&printer.render_table(&node_table(exceptions.iter().copied().take(limit))));
     }
-    out + &count_hidden_exceptions(exceptions.len(), limit) + "all nodes: kctl node list\n"
+    out + &mention_hidden_exceptions(exceptions.len(), limit) + "all nodes: kctl node list\n"
 }
 
 /// Orders nodes by their most urgent problem. Errors and warnings hold the number of nodes that
@@ -291,8 +276,8 @@ fn is_unusual(node: &NodeView) -> bool {
         || node.plugins.iter().any(|plugin| is_troubled(&plugin.state))
 }
 
-/// The containers that started while no member answered.
-fn describe_fallbacks(nodes: &[NodeView]) -> String {
+/// The containers that started while no member of the control plane answered.
+fn describe_starts_without_members(nodes: &[NodeView]) -> String {
     let mut nodes_by_message: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in sort_naturally(nodes, |node| &node.id) {
         for condition in node
@@ -316,17 +301,35 @@ fn describe_fallbacks(nodes: &[NodeView]) -> String {
     "\nSTARTED WITHOUT MEMBERS\n".to_owned() + &prefix_lines("  · ", lines)
 }
 
-fn describe_unmanaged(mut plugin: UnmanagedPlugin<'_>) -> String {
-    format!(
-        "  ? {}   let kctl manage it: {}\n",
-        sort_nodes_and_describe(&mut plugin),
-        plugin.adopt_command()
-    )
+/// Lists the plugins on the nodes that kctl has not installed.
+fn describe_unmanaged_plugins(view: &StatusView) -> String {
+    let mut lua_plugins = attention::unmanaged_lua_plugins(view);
+    let mut external_plugins = attention::external_plugins(view);
+    for plugin in lua_plugins.iter_mut().chain(&mut external_plugins) {
+        alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
+    }
+
+    let mut out = String::new();
+    if !lua_plugins.is_empty() {
+        out.push_str("\nINSTALLED BY HAND\n");
+    }
+    for plugin in &lua_plugins {
+        let summary = describe_versions_and_nodes(plugin);
+        let command = plugin.adopt_command();
+        out.push_str(&format!("  ? {summary}   let kctl manage it: {command}\n"));
+    }
+
+    if !external_plugins.is_empty() {
+        out.push_str("\nEXTERNAL PLUGINS\n");
+    }
+    for plugin in &external_plugins {
+        let summary = describe_versions_and_nodes(plugin);
+        out.push_str(&format!("  · {summary}   a plugin server runs it\n"));
+    }
+    out
 }
 
-/// Sorts the plugin's nodes in place, and returns its name, versions and nodes as text.
-fn sort_nodes_and_describe(plugin: &mut UnmanagedPlugin<'_>) -> String {
-    alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
+fn describe_versions_and_nodes(plugin: &UnmanagedPlugin<'_>) -> String {
     let versions = plugin
         .versions
         .iter()

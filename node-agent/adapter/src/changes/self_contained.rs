@@ -1,7 +1,8 @@
 //! Tells whether an upgrade can be tested without Kong's bundled plugins.
 //!
-//! A release is *self-contained* if it brings no library, no tables and no endpoints, and names no
-//! other plugin's module. These are the usual ways in which it could keep another from loading.
+//! A release is *self-contained* if it brings no library, no database tables (`daos.lua`) and no
+//! Admin API endpoints (`api.lua`), and names no other plugin's module. These are the usual ways in
+//! which it could keep another plugin from loading.
 //! The check of the workers after each reload still covers all plugins.
 
 use std::path::Path;
@@ -26,23 +27,27 @@ impl Kong {
     ) -> bool {
         // Only the bundled plugins of the running Kong are known to load.
         let is_kong_replaced = self.installed_at() > prepared.modified;
+        // With `Boot`, the user asks to start a temporary Kong for every test.
         let is_full_test_configured = self.config.preflight == Preflight::Boot;
         if is_kong_replaced || is_full_test_configured {
             return false;
         }
 
         let running = self.running_plugins();
-        let mut changed = wanted
+        let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
+        if !has_same_plugins {
+            return false;
+        }
+        let mut upgraded_plugins = wanted
             .listed
             .keys()
             .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
-        let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
-        has_same_plugins
-            && changed.all(|plugin| {
-                !prepared.dialect.bundles(plugin.as_str())
-                    && has_self_contained_release(&running, plugin)
-                    && has_self_contained_release(wanted, plugin)
-            })
+        upgraded_plugins.all(|plugin| {
+            let overrides_bundled_plugin = prepared.dialect.bundles(plugin.as_str());
+            !overrides_bundled_plugin
+                && has_self_contained_release(&running, plugin)
+                && has_self_contained_release(wanted, plugin)
+        })
     }
 }
 
@@ -61,7 +66,7 @@ fn has_self_contained_release(plugins: &WantedPlugins, plugin: &PluginName) -> b
 /// `link_dir` is the directory from which Kong loads the release.
 fn is_self_contained(link_dir: &Path, plugin: &PluginName) -> bool {
     let directory = link_dir.join("kong/plugins").join(plugin.as_str());
-    let Ok((_, files)) = hash_tree(&directory, plugin) else {
+    let Ok((_digest, files)) = hash_tree(&directory, plugin) else {
         return false;
     };
     let has_libraries = link_dir.join(extras_list_path(plugin)).exists();

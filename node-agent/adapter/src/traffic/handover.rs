@@ -19,14 +19,15 @@ use kctl_shared::time::Timestamp;
 use super::batch::Batch;
 use super::metrics::SYNC_MS;
 
-/// The compared figures are halved this often, so that they follow a change of the plugin.
+/// The counts of both sources are halved this often, so that recent responses weigh most.
 const HALF_LIFE_MS: u64 = 10_000;
 /// A group returns to the log only after this many log lines. With fewer, the metrics may be late.
 const MIN_LINES_TO_TAKE_BACK: u64 = 10;
 /// For how long scrapes are frequent after the first log lines, so that each route soon has figures
 /// to compare a change with.
 const FIRST_HURRY_MS: u64 = 6_000;
-/// The same after a handover: the next scrapes overlap with counted lines, and are dropped.
+/// For how long scrapes are frequent after a handover. The first ones are dropped, because they
+/// include responses that the log has already counted.
 const HANDOVER_HURRY_MS: u64 = 3 * SYNC_MS;
 /// The figures start over at this many keys, because those of deleted routes would pile up.
 pub(super) const MAX_KEYS: usize = 50_000;
@@ -39,8 +40,8 @@ pub(super) struct Handover {
     /// The metrics have counters for every route of every group with requests.
     pub is_complete: bool,
     /// The recent responses in each source.
-    logged: BTreeMap<RouteKey, u64>,
-    scraped: BTreeMap<RouteKey, u64>,
+    logged_counts: BTreeMap<RouteKey, u64>,
+    scraped_counts: BTreeMap<RouteKey, u64>,
     halved_at: Timestamp,
     /// The keys of the groups that the metrics count.
     handed_over: BTreeSet<RouteKey>,
@@ -69,9 +70,9 @@ impl Handover {
         scraped: Vec<Batch>,
         now: Timestamp,
     ) -> Vec<Batch> {
-        add_responses(&mut self.logged, &logged);
-        add_responses(&mut self.scraped, &scraped);
-        if !self.logged.is_empty() {
+        add_responses(&mut self.logged_counts, &logged);
+        add_responses(&mut self.scraped_counts, &scraped);
+        if !self.logged_counts.is_empty() {
             self.hurry_until.get_or_insert(now.plus_ms(FIRST_HURRY_MS));
         }
 
@@ -98,8 +99,8 @@ impl Handover {
         }
     }
 
-    /// Reviews the sources after a scrape. No group is handed over during a change, because its
-    /// routes would have no past to be compared with.
+    /// Chooses each group's source anew after a scrape. No group is handed over while a plugin is
+    /// being changed, because its routes would have no earlier figures to compare the change with.
     pub fn review(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
         self.choose_groups(groups, is_during_change, now);
 
@@ -129,26 +130,39 @@ impl Handover {
         groups
             .iter()
             .map(|(key, _)| *key)
-            .filter(|key| self.logged.contains_key(key) && !keys.contains(key))
+            .filter(|key| self.logged_counts.contains_key(key) && !keys.contains(key))
             .collect()
+    }
+
+    /// The routes that the metrics have shown, and the groups that have only such routes.
+    fn list_covered_keys(&self, groups: &Groups) -> BTreeSet<RouteKey> {
+        add_whole_groups(self.scraped_counts.keys().copied().collect(), groups)
+    }
+
+    /// The `covered` keys that share no route with a group that has to stay with the log. Both
+    /// sources would count such a route.
+    fn list_movable_keys(
+        &self,
+        covered: &BTreeSet<RouteKey>,
+        groups: &Groups,
+    ) -> BTreeSet<RouteKey> {
+        let staying_groups = self.list_logged_groups_except(covered, groups);
+        let staying_routes = resolve_groups(staying_groups, groups);
+        let mut movable_routes: BTreeSet<_> = self.scraped_counts.keys().copied().collect();
+        movable_routes.retain(|route| !staying_routes.contains(route));
+        add_whole_groups(movable_routes, groups)
     }
 
     /// Decides anew which groups are handed over.
     fn choose_groups(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
-        // A group is *covered* if the metrics have shown all its routes.
-        let routes_in_metrics: BTreeSet<_> = self.scraped.keys().copied().collect();
-        let covered = add_whole_groups(routes_in_metrics.clone(), groups);
-        // It is *eligible* if it also shares no route with a group that stays with the log. Such a
-        // route would be counted twice.
-        let routes_in_log =
-            resolve_groups(self.list_logged_groups_except(&covered, groups), groups);
-        let eligible = add_whole_groups(&routes_in_metrics - &routes_in_log, groups);
+        let covered = self.list_covered_keys(groups);
+        let movable = self.list_movable_keys(&covered, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);
-        let mut scraped_by_key = self.scraped.clone();
+        let mut scraped_by_key = self.scraped_counts.clone();
         for (key, parts) in groups {
             let responses = ResponseCounts {
-                logged: self.logged.get(key).copied().unwrap_or_default(),
+                logged: self.logged_counts.get(key).copied().unwrap_or_default(),
                 scraped: parts
                     .iter()
                     .filter_map(|part| scraped_by_key.get(part))
@@ -158,7 +172,7 @@ impl Handover {
             scraped_by_key.insert(*key, responses.scraped);
 
             let may_stay = handed_over_before.contains(key) && covered.contains(key);
-            let may_move = !is_during_change && eligible.contains(key);
+            let may_move = !is_during_change && movable.contains(key);
             if may_stay {
                 if !responses.metrics_miss_most() {
                     self.handed_over.insert(*key);
@@ -173,7 +187,7 @@ impl Handover {
     fn halve_counts_if_due(&mut self, now: Timestamp) {
         if now.0.abs_diff(self.halved_at.0) >= HALF_LIFE_MS {
             self.halved_at = now;
-            for count in self.logged.values_mut().chain(self.scraped.values_mut()) {
+            for count in self.logged_counts.values_mut().chain(self.scraped_counts.values_mut()) {
                 *count /= 2;
             }
         }
@@ -214,6 +228,7 @@ pub(super) fn add_whole_groups(
 
 /// Replaces each group in `keys` with its routes.
 fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &Groups) -> BTreeSet<RouteKey> {
+    // Go backwards, because a part may itself be an earlier group.
     for (key, parts) in groups.iter().rev() {
         if keys.remove(key) {
             keys.extend(parts);

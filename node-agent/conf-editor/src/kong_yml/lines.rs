@@ -77,12 +77,13 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
         return Err(unsafe_yaml(&format!("`{key}` occurs twice")));
     }
 
-    let after_colon = key.len() + line.text[key.len()..].find(':').unwrap_or_default() + 1;
-    let value = without_comment(line.text)[after_colon..].trim();
+    // `has_key` has made sure that a colon follows the key.
+    let code = without_comment(line.text).trim_end();
+    let (_spaces, after_colon) = code[key.len()..].split_once(':').unwrap_or_default();
+    let value = after_colon.trim_start();
     if value.starts_with('[') {
-        let bracket_position =
-            line.range.start + after_colon + line.text[after_colon..].find('[').unwrap_or_default();
-        return parse_flow_list(text, bracket_position);
+        let value_end = line.range.start + code.len();
+        return parse_flow_list(text, value_end - value.len());
     }
     if !value.is_empty() {
         return Err(unsafe_yaml(&format!(
@@ -98,6 +99,7 @@ fn parse_block_list(
     lines_below: &[Line<'_>],
 ) -> Result<ListNotation, Failure> {
     let mut items: Vec<Item> = Vec::new();
+    // The first item sets it, so it stays `None` for a list without items.
     let mut indent: Option<&str> = None;
 
     for line in lines_below {
@@ -148,7 +150,9 @@ fn parse_flow_list(text: &str, open: usize) -> Result<ListNotation, Failure> {
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'))
         .ok_or_else(not_one_line)?;
-    let inside = open + 1..open + 1 + inner.len();
+    let after_bracket = open + "[".len();
+    let inside = after_bracket..after_bracket + inner.len();
+
     let mut items = Vec::new();
     let mut part_start = inside.start;
     for part in inner.split(',') {

@@ -130,9 +130,9 @@ fn replace_in_list(
 /// Reports a plugin whose files are in `actual_dir`, where Lua does not look.
 fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> Finding {
     let name = find_real_name(listed_name, actual_dir);
-    let path = lua_path::correct_path(origin::lua_path(facts));
+    let search_path = lua_path::correct_path(origin::lua_path(facts));
     let place = actual_dir.display();
-    let expected_dir = find_expected_dir(&path, &facts.working_dir, name, actual_dir);
+    let expected_dir = find_expected_dir(&search_path, &facts.working_dir, name, actual_dir);
 
     let message = match &expected_dir {
         Some(expected_dir) if expected_dir != actual_dir => {
@@ -149,7 +149,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
         }
     };
 
-    let mut fix = suggest_fix(facts, &path, name, actual_dir, expected_dir.as_deref());
+    let mut fix = suggest_fix(facts, &search_path, name, actual_dir, expected_dir.as_deref());
     if name != listed_name {
         fix = format!(
             "replace `{listed_name}` with `{name}` in `{}`; {fix}",
@@ -160,7 +160,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message)
         .about(listed_name)
         .fix(fix);
-    let has_relative_entry = path.split(';').any(|entry| entry.starts_with('.'));
+    let has_relative_entry = search_path.split(';').any(|entry| entry.starts_with('.'));
     if !has_relative_entry {
         return finding;
     }
@@ -182,30 +182,22 @@ fn find_real_name<'a>(listed_name: &'a str, actual_dir: &'a Path) -> &'a str {
 }
 
 /// Finds where the files should be: `kong/plugins/NAME` below the entry of the Lua path that is
-/// nearest to `actual_dir`. Ignores kctl's own entries (`gen/N`), and relative entries that lead to
-/// an unrelated place.
+/// nearest to `actual_dir`.
 fn find_expected_dir(
-    path: &str,
+    search_path: &str,
     working_dir: &Path,
     name: &str,
     actual_dir: &Path,
 ) -> Option<PathBuf> {
     let mut roots = Vec::new();
-    for entry in path.split(';') {
-        let Some(root) = entry
-            .strip_suffix("?.lua")
-            .filter(|root| !root.contains('?'))
-        else {
-            continue;
-        };
+    for root in search_path.split(';').filter_map(parse_root) {
         let folder = working_dir.join(root.trim_start_matches("./"));
-        let is_kctls_entry = folder
-            .parent()
-            .is_some_and(|parent| parent.ends_with("gen"));
-        // Any two absolute paths share the component `/`, so that one does not count.
-        let is_near_files = count_shared_components(&folder, actual_dir) > 1;
-        let is_related = root.starts_with('/') || is_near_files;
-        if is_related && !is_kctls_entry {
+        if is_managed_by_kctl(&folder) {
+            continue;
+        }
+        // A relative entry such as `./?.lua` may lead to a place that is not meant for plugins.
+        let is_absolute = root.starts_with('/');
+        if is_absolute || share_top_folder(&folder, actual_dir) {
             roots.push(folder);
         }
     }
@@ -213,6 +205,25 @@ fn find_expected_dir(
         .into_iter()
         .max_by_key(|root| count_shared_components(root, actual_dir))?;
     Some(nearest.join("kong/plugins").join(name))
+}
+
+/// Returns `/opt/lua/` for the entry `/opt/lua/?.lua`, and `None` for an entry of another form.
+fn parse_root(entry: &str) -> Option<&str> {
+    entry
+        .strip_suffix("?.lua")
+        .filter(|root| !root.contains('?'))
+}
+
+/// kctl puts the plugins that it installs on the Lua path through numbered folders, `…/gen/N`.
+fn is_managed_by_kctl(folder: &Path) -> bool {
+    folder
+        .parent()
+        .is_some_and(|parent| parent.ends_with("gen"))
+}
+
+fn share_top_folder(one: &Path, other: &Path) -> bool {
+    // Any two absolute paths share the component `/`, so that one does not count.
+    count_shared_components(one, other) > 1
 }
 
 fn count_shared_components(one: &Path, other: &Path) -> usize {
@@ -226,13 +237,13 @@ fn count_shared_components(one: &Path, other: &Path) -> usize {
 /// them.
 fn suggest_fix(
     facts: &Facts,
-    path: &str,
+    search_path: &str,
     name: &str,
     actual_dir: &Path,
     expected_dir: Option<&Path>,
 ) -> String {
     if let Some(root) = find_lua_root(actual_dir, name) {
-        return lua_path::advise_new_path(facts, &prepend_root(path, root));
+        return lua_path::advise_new_path(facts, &prepend_root(search_path, root));
     }
     match expected_dir {
         Some(expected_dir) if !expected_dir.starts_with(actual_dir) => {
@@ -248,7 +259,7 @@ fn suggest_fix(
             let command = move_command(actual_dir, &root.join("kong/plugins").join(name));
             format!(
                 "{command}; then {}",
-                lua_path::advise_new_path(facts, &prepend_root(path, root))
+                lua_path::advise_new_path(facts, &prepend_root(search_path, root))
             )
         }
     }
@@ -261,9 +272,9 @@ fn find_lua_root<'a>(plugin_dir: &'a Path, name: &str) -> Option<&'a Path> {
 }
 
 /// The Lua path with an entry for `root` at its front, unless it has one.
-fn prepend_root(path: &str, root: &Path) -> String {
+fn prepend_root(search_path: &str, root: &Path) -> String {
     let entry = format!("{}/?.lua", root.display().to_string().trim_end_matches('/'));
-    let mut entries: Vec<&str> = path.split(';').filter(|entry| !entry.is_empty()).collect();
+    let mut entries: Vec<&str> = search_path.split(';').filter(|entry| !entry.is_empty()).collect();
     if !entries.contains(&entry.as_str()) {
         entries.insert(0, &entry);
     }

@@ -1,7 +1,7 @@
 //! Remembers the schemas of releases. Only a Kong that has loaded a release can tell its schema,
 //! but the agent needs it before the reload, and after the release has gone.
 //!
-//! The files are safe to lose: a scratch Kong tells the schema again.
+//! The files are safe to lose: the agent can start a temporary Kong and ask it again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ use kctl_shared::digest::Digest;
 
 use crate::admin_api::AdminApi;
 
-/// Enough for the 20 revisions of 50 plugins.
+/// Enough for 50 plugins, each with the 20 releases that its history can hold.
 const MAX_SCHEMAS: usize = 1000;
 
 #[derive(Debug)]
 pub struct SchemaStore {
     directory: PathBuf,
-    /// A plugin can take parts of its schema from Kong.
+    /// Part of each file name, because a plugin can take parts of its schema from Kong.
     kong_version: String,
 }
 
@@ -42,7 +42,7 @@ impl SchemaStore {
         Schema::parse(&read_json(&self.path(release))?).ok()
     }
 
-    /// The known schemas of the listed releases, by plugin.
+    /// The stored schemas of the `listed` plugins, which are those in Kong's `plugins` setting.
     pub fn of(&self, plugins: &WantedPlugins) -> BTreeMap<String, Schema> {
         plugins
             .listed
@@ -87,7 +87,7 @@ impl SchemaStore {
         {
             fs::remove_file(oldest.path())?;
         }
-        // A default can be a secret.
+        // The file is private, because a field's default value can be a secret.
         write_private(&self.path(release), schema.as_bytes())
     }
 }

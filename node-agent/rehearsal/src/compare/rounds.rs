@@ -1,4 +1,5 @@
-//! Judges one request from its *rounds*: the times that both releases got it.
+//! Judges one request of a *rehearsal*, which sends the same requests to the former and the new
+//! release of a plugin before an upgrade. Each time that both get the request is a *round*.
 //!
 //! 1. If a plugin had a *need*, for something that a rehearsal lacks such as the network, the
 //!    request is not rehearsed.
@@ -21,7 +22,7 @@ pub(super) enum Judgement {
 }
 
 impl Judgement {
-    /// The reason why the request was not rehearsed, if it was not.
+    /// The reason why the request was not rehearsed, if it was not. Such a request is a *gap*.
     pub fn into_gap(self) -> Option<String> {
         match self {
             Self::Compared(_) => None,
@@ -89,6 +90,7 @@ impl<'a> Judge<'a> {
         } else if round.former.answer == Answer::TimedOut {
             Outcomes::Inconclusive("the former release does not answer in time".into())
         } else if self.upgrade.noise.explains(former, new) {
+            // The former release alone has given both of these outcomes to one request.
             Outcomes::Inconclusive("the former release's answers vary".into())
         } else {
             Outcomes::Different

@@ -4,6 +4,9 @@
 //! - A *group* has the rules with the same methods, path and rank in Kong's router.
 //! - A *cohort* has the routes of a group that look the same in the log, so their requests are
 //!   counted under one key. A group has a cohort for each host, and one for logs without hosts.
+//!
+//! For example, the routes `a.example/pay` and `b.example/pay` are in one group. If the log shows
+//! hosts, each route is its own cohort. If not, both appear as `/pay` and share a cohort.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,34 +54,34 @@ pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
     }
     members.sort_by_key(|member| (member.group_id, member.host_id));
 
-    let mut cohorts = Cohorts::new();
+    let mut routes_by_cohort = Cohorts::new();
     let groups = members
         .chunk_by(|one, next| one.group_id == next.group_id)
-        .map(|members| build_group(members, &mut cohorts))
+        .map(|members| build_group(members, &mut routes_by_cohort))
         .collect();
-    (groups, cohorts)
+    (groups, routes_by_cohort)
 }
 
-fn build_group(members: &[Member], cohorts: &mut Cohorts) -> Group {
+fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
     let mut hosts = Hosts::default();
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
-            hosts.add(test, build_cohort(same_host, Host::Logged, cohorts));
+            hosts.add(test, build_cohort(same_host, Host::Logged, routes_by_cohort));
         }
     }
-    let all_routes = build_cohort(members, Host::Unknown, cohorts);
+    let all_routes = build_cohort(members, Host::Unknown, routes_by_cohort);
     let RankedRule { rule, rank, .. } = members[0].ranked;
     Group::new(members[0].group_id, rule, *rank, all_routes, hosts)
 }
 
-/// Builds the cohort of `members`, and adds it to `cohorts` if it has several routes.
-fn build_cohort(members: &[Member], host: Host, cohorts: &mut Cohorts) -> Cohort {
+/// Builds the cohort of `members`. If it has several routes, `routes_by_cohort` records them.
+fn build_cohort(members: &[Member], host: Host, routes_by_cohort: &mut Cohorts) -> Cohort {
     let positions: BTreeSet<usize> = members.iter().map(|member| member.route_position).collect();
     let key = if positions.len() == 1 {
         members[0].route_key
     } else {
         let key = derive_shared_key(&members[0], host);
-        cohorts.insert(key, positions.into_iter().collect());
+        routes_by_cohort.insert(key, positions.into_iter().collect());
         key
     };
 
@@ -89,12 +92,13 @@ fn build_cohort(members: &[Member], host: Host, cohorts: &mut Cohorts) -> Cohort
 }
 
 /// Hashes the members' *hidden tests*: those that the log cannot answer, such as a test of a
-/// header. A cohort matches if any member does, so it has no hidden tests as soon as one member has
-/// none.
+/// header. Returns `None` if the log alone shows whether a request matches the cohort.
 fn combine_hidden_tests(members: &[Member], host: Host) -> Option<u64> {
     let mut hashes = BTreeSet::new();
     for member in members {
-        hashes.insert(hash_hidden_tests(member, host)?);
+        // One matching member is enough. So if this one has no hidden tests, the cohort has none.
+        let member_hash = hash_hidden_tests(member, host)?;
+        hashes.insert(member_hash);
     }
     Some(combine(&hashes))
 }
@@ -108,7 +112,7 @@ fn derive_shared_key(member: &Member, host: Host) -> RouteKey {
     hash(&json!([member.group_id, shared_host]).to_string())
 }
 
-/// `None` if the member has no hidden test. Its test of the host is one if the log has no host.
+/// `None` if the member has no hidden test. In a log without hosts, its host test is hidden too.
 fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
     let hidden_host = match host {
         Host::Logged => None,

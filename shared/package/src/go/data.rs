@@ -2,6 +2,9 @@
 //!
 //! A source may also hold keys and the leftovers of a build. So a file is packed only if the
 //! executable or the server's options name it. The others are reported as left out.
+//!
+//! The options of the plugin server come from [`SERVER_FILE`]. They have its command-line
+//! arguments, and the `files` that the author has *declared* as needed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,32 +56,25 @@ impl DataFiles {
     ) -> Result<Self, Fault> {
         let mut data = Self::default();
         for candidate in list_farthest_first(others, executable_dir) {
-            let Candidate {
-                source_path,
-                relative,
-                file,
-                ..
-            } = candidate;
-            let is_declared = options.files.iter().any(|entry| covers(entry, relative));
-            let is_wanted =
-                is_declared || candidate.is_in_args(options) || candidate.is_in_code(executable);
-            if is_wanted {
-                match file.read(source_path) {
-                    Ok(bytes) => {
-                        data.packed.insert(relative.to_owned(), bytes);
-                    }
-                    Err(fault) if is_declared => return Err(fault),
-                    // kctl only guessed that the file is needed, so it does not fail the packing.
-                    Err(_) => {
-                        data.left_out.insert(source_path.to_owned());
-                    }
+            if candidate.is_declared(options) {
+                data.pack(&candidate)?;
+            } else if candidate.is_in_args(options) || candidate.is_in_code(executable) {
+                // kctl only guesses that the file is needed, so an error does not fail the packing.
+                if data.pack(&candidate).is_err() {
+                    data.left_out.insert(candidate.source_path.to_owned());
                 }
             } else if candidate.is_worth_a_warning() {
-                data.left_out.insert(source_path.to_owned());
+                data.left_out.insert(candidate.source_path.to_owned());
             }
         }
         data.ensure_declared_files_exist(options)?;
         Ok(data)
+    }
+
+    fn pack(&mut self, candidate: &Candidate<'_>) -> Result<(), Fault> {
+        let bytes = candidate.file.read(candidate.source_path)?;
+        self.packed.insert(candidate.relative.to_owned(), bytes);
+        Ok(())
     }
 
     fn ensure_declared_files_exist(&self, options: &ServerOptions) -> Result<(), Fault> {
@@ -138,6 +134,13 @@ fn list_farthest_first<'a>(
 }
 
 impl Candidate<'_> {
+    fn is_declared(&self, options: &ServerOptions) -> bool {
+        options
+            .files
+            .iter()
+            .any(|entry| covers(entry, self.relative))
+    }
+
     fn is_in_args(&self, options: &ServerOptions) -> bool {
         options.args().iter().any(|arg| {
             // The path is the whole argument, or follows a flag: `-rules=./data/rules.json`.

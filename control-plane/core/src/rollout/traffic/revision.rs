@@ -145,6 +145,7 @@ impl<'a> OpenWatch<'a> {
         // All nodes get a revision at once, so there are no unchanged peers to compare with.
         let mut judged = traffic.judge(self.state, change, &[]);
 
+        // The second judgement compares the answers before `at` with those since `from`.
         let baseline_end = find_baseline_end(&traffic, changed_at);
         judged.findings.extend(verdict::judge(Change {
             node: traffic.history,
@@ -206,6 +207,7 @@ impl<'a> OpenWatch<'a> {
             let message = format!("up to {seconds} s until every node serves the revision");
             return Some(self.waiting_on(Code::WATCHING_TRAFFIC, message));
         }
+        // Idle nodes, too, need time to learn what one node has written to their database.
         let configs = &self.state.groups.get(self.group)?.configs;
         let writer = configs.applier.as_ref().map(|(node, _)| node);
         check_propagation(
@@ -276,7 +278,7 @@ impl<'a> OpenWatch<'a> {
 
     /// Builds the outcome of a watch that found no reason to undo the revision.
     fn conclude(&self, nodes: &[JudgedNode<'_>]) -> WatchOutcome {
-        let mut checked = match self.check {
+        let mut description = match self.check {
             TrafficCheck::Off => summary::UNCHECKED.to_owned(),
             TrafficCheck::Report | TrafficCheck::Enforce => {
                 summary::describe_group_change(self.state, self.fleet, self.group, nodes)
@@ -285,14 +287,14 @@ impl<'a> OpenWatch<'a> {
         if let Some(outage) = self.find_outage()
             && let Some(node) = outage.node
         {
-            checked += &format!("; not checked on {node}: {}", outage.message);
+            description += &format!("; not checked on {node}: {}", outage.message);
         }
         let is_worse = nodes
             .iter()
             .flat_map(|node| &node.findings)
             .any(Finding::is_clear);
         WatchOutcome {
-            checked,
+            checked: description,
             is_worse,
             ..WatchOutcome::default()
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kctl_package::limits::MAX_COMPRESSED;
-use kctl_rocks::{Requirement, full_name};
+use kctl_rocks::{Requirement, RockVersion, full_name};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 
@@ -20,6 +20,26 @@ use crate::rocks::server::Server;
 enum UnlistedSearch {
     UntilFound,
     AllServers,
+}
+
+/// The preferred kind comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum VersionKind {
+    Release,
+    PreRelease,
+    Development,
+    DevelopmentPreRelease,
+}
+
+impl VersionKind {
+    fn of(version: &RockVersion) -> Self {
+        match (version.is_development(), version.is_pre_release()) {
+            (false, false) => Self::Release,
+            (false, true) => Self::PreRelease,
+            (true, false) => Self::Development,
+            (true, true) => Self::DevelopmentPreRelease,
+        }
+    }
 }
 
 impl Servers {
@@ -106,10 +126,8 @@ impl Servers {
         let mut offers = Vec::new();
         for (server, manifest) in self.walk_route(wanted).manifests {
             let mut files = manifest.files(&wanted.name);
-            // The sort is stable and puts `false` first, so it only moves pre-releases and then
-            // development versions to the end.
-            files
-                .sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
+            // The sort is stable, so the newest version stays first within each kind.
+            files.sort_by_key(|file| VersionKind::of(&file.version));
             offers.extend(files.into_iter().map(|file| Offer {
                 server: server.clone(),
                 file,
@@ -178,7 +196,8 @@ impl Servers {
                 .position(|server| server.label == offer.server.label)
         };
         let Some(offer) = offers.iter().min_by_key(server_rank) else {
-            self.ensure_no_server_failed(&usual_names[0])?;
+            let [likeliest_name, ..] = &usual_names;
+            self.ensure_no_server_failed(likeliest_name)?;
             return Ok(None);
         };
         let version = offer.file.version.to_string();

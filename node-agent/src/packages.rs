@@ -122,6 +122,8 @@ impl Packages {
         tempfile::tempdir_in(&dir).map_err(|e| io_failure("cannot work in", &dir, &e))
     }
 
+    /// A handle for the plugin's files in the shared LuaRocks tree at `tree`, without its extras.
+    /// Several agents may use one tree, so each names itself as `owner` by its `lua_dir`.
     fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> RockTree<'a> {
         RockTree {
             luarocks: &self.luarocks,
@@ -155,9 +157,9 @@ impl Packages {
     fn staged_dir(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let slot = self.slot(plugin, placement);
         if let Method::Path { .. } = placement.method
-            && let Some(found) = Note::read(&slot).and_then(|note| note.found)
+            && let Some(users_dir) = Note::read(&slot).and_then(|note| note.found)
         {
-            return found;
+            return users_dir;
         }
         slot.join(modules_dir(&placement.method))
             .join("kong/plugins")
@@ -195,8 +197,8 @@ impl Packages {
 
     /// Whether the staged files still match the release.
     pub fn verify(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        // Executables are too large to hash for every change of any plugin, so use the cache.
         if self.is_in_go(plugin, placement) {
+            // An executable is large. This check hashes it only if the files' metadata has changed.
             self.is_intact(plugin, placement)
         } else {
             self.has_digest(plugin, placement)

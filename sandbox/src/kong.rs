@@ -61,10 +61,11 @@ fn is_nginx(program: &OsString) -> bool {
     Path::new(program).ends_with("nginx")
 }
 
-/// The name of the executable that makes it simulate `version` of Kong, if that version exists.
+/// The name of the executable that makes it simulate `version` of Kong, such as `kong-2.8.0` for
+/// `2.8`. Returns `None` if `version` is not a version number.
 pub fn executable_name(version: &str) -> Option<String> {
-    let name = format!("kong-{version}");
-    version::Version::of_executable(&name).map(|version| format!("kong-{version}"))
+    let full_version = version::Version::of_executable(&format!("kong-{version}"))?;
+    Some(format!("kong-{full_version}"))
 }
 
 fn version_of(program: &OsString) -> Option<version::Version> {
@@ -84,7 +85,8 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     }
     // With this hidden verb and a prefix, the executable becomes the nginx of that prefix.
     if args.peek().is_some_and(|verb| verb == nginx::VERB) {
-        return nginx::main(args.nth(1));
+        let prefix = args.nth(1);
+        return nginx::main(prefix);
     }
     cli::main(args.map(|arg| arg.to_string_lossy().into_owned()).collect())
 }

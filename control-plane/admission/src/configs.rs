@@ -43,10 +43,8 @@ pub fn ensure_loaded_everywhere(
         let nodes_without_plugin: Vec<&str> = sources
             .state
             .staying_nodes_of(group)
-            .filter(|(id, node)| {
-                !is_enabled_on(sources, id, plugin)
-                    && !will_start_with(sources, id, node, installed)
-            })
+            .filter(|(id, _)| !is_enabled_on(sources, id, plugin))
+            .filter(|(id, node)| !will_start_with(sources, id, node, installed))
             .map(|(id, _)| id.as_str())
             .collect();
         if !nodes_without_plugin.is_empty() {
@@ -135,8 +133,9 @@ pub fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<()
 
     let may_write_files = sources.state.has_configs_in_files(group);
     let mut nodes = sources.state.staying_nodes_of(group).peekable();
-    let without_database =
-        nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());
+    let has_nodes = nodes.peek().is_some();
+    // `datastore` identifies the node's database, and is empty without one.
+    let without_database = has_nodes && nodes.all(|(_, node)| node.facts.datastore.is_empty());
     let is_read_only = without_database && !may_write_files;
     if !is_read_only {
         return Ok(());

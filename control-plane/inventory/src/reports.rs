@@ -2,6 +2,8 @@
 //!
 //! Each stream holds a [`SessionHandle`]. Once a newer stream of the same node has replaced it, its
 //! reports are ignored. The *watchers*, such as the planner of rollouts, wake at a change.
+//!
+//! Many nodes report equal lists. The *interners* let them share one copy in memory.
 
 use kctl_core::rollout::fleet::AgentReport;
 use kctl_core::rollout::lease::LEASE_MS;
@@ -24,14 +26,14 @@ impl Inventory {
         let inner = &mut *guard;
         status.plugins = inner.interners.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
-        let Some(boot) = inner.current_session(handle).map(|session| session.boot) else {
+        let Some(agent_start) = inner.current_session(handle).map(|session| session.boot) else {
             return;
         };
         if status.kong.state == KongState::Running {
             inner.fleet.failed_starts.clear(&handle.node);
         }
         let report = inner.report_mut(&handle.node);
-        report.boot = boot;
+        report.boot = agent_start;
         report.last_seen = now;
         report.empty_since = scans_empty_since(report, &status, now);
 

@@ -18,7 +18,8 @@ use crate::service::{RaftRpc, decode_entries, encode_response};
 use crate::types::{TypeConfig, decode, encode};
 use crate::wire;
 
-/// The result of one request.
+/// The follower's answer to one request: the last entry that it now shares with the leader, or why
+/// Raft rejected the entries. A failure of the stream itself is a [`Status`] instead.
 pub(super) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 pub(super) type ResponseStream = BoxStream<'static, Result<pb::Envelope, Status>>;
 
@@ -48,7 +49,8 @@ pub(super) async fn send(
     let answers = response?.into_inner().map(|envelope| {
         let answer: wire::AppendResponse = decode(&envelope?.payload)
             .map_err(|error| Status::internal(format!("cannot decode the answer: {error}")))?;
-        Ok(answer.map_err(Into::into))
+        let result: AppendResult = answer.map_err(Into::into);
+        Ok(result)
     });
     Ok(answers.boxed())
 }
@@ -77,7 +79,8 @@ pub(super) fn receive(rpc: RaftRpc, envelopes: Streaming<pb::Envelope>) -> Respo
     });
 
     let answers = raft.stream_append(requests).map(|result| {
-        let result = result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let result: AppendResult =
+            result.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         let answer: wire::AppendResponse = result.map_err(Into::into);
         encode_response(MessageKind::Append, &answer).map(Response::into_inner)
     });

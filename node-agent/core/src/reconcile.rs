@@ -62,12 +62,23 @@ pub fn reconcile(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    if !observed.rollback_due {
-        return plan_actions(spec, observed, attempts, now);
+    if observed.rollback_due {
+        plan_rollback(spec, observed, attempts, now)
+    } else {
+        plan_actions(spec, observed, attempts, now)
     }
+}
 
-    // A rollback is due. If Kong is down, it may need a fixed release before it can start and so
-    // end the rollback. Allow only the actions that lead to such a fix.
+/// Plans the return to the proven list after a failed reload.
+///
+/// If kong.conf is restored but Kong is down, Kong may be unable to start with that list too. So
+/// the actions that put a corrected release into kong.conf may run first. All others wait.
+fn plan_rollback(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Vec<Action> {
     let mut actions = Vec::new();
     if is_down_with_proven_conf(observed) {
         actions = plan_actions(spec, observed, attempts, now);
@@ -107,11 +118,7 @@ fn plan_actions(
         return action.into_iter().collect();
     }
 
-    // Kong has started with releases that were put into kong.conf while it was down.
-    if observed.next_start.is_awaited()
-        && observed.kong.facts.state == KongState::Running
-        && observed.proof_holds
-    {
+    if has_started_with_arranged_list(observed) {
         return vec![Action::Confirm];
     }
 
@@ -119,6 +126,13 @@ fn plan_actions(
         return passive::plan(spec, observed, attempts, now);
     }
     plan_plugin_actions(spec, observed, attempts, now)
+}
+
+/// Whether Kong now runs the list that `Arrange` put into kong.conf while it was down.
+fn has_started_with_arranged_list(observed: &NodeObservation) -> bool {
+    let is_running = observed.kong.facts.state == KongState::Running;
+    let runs_expected_list = is_running && observed.proof_holds;
+    observed.next_start.is_awaited() && runs_expected_list
 }
 
 /// Decides for each plugin, and combines the decisions into one ordered list of actions.
@@ -131,9 +145,9 @@ fn plan_plugin_actions(
     let planners: Vec<_> = spec
         .plugins
         .iter()
-        .map(|(plugin, spec)| PluginPlanner {
+        .map(|(plugin, plugin_spec)| PluginPlanner {
             plugin,
-            spec,
+            spec: plugin_spec,
             observed,
             attempts,
             now,
@@ -226,9 +240,10 @@ fn rank(action: &Action, has_rescue: bool) -> u8 {
     }
 }
 
-/// Adds the releases that the spec enables for the plugin's companions to an action. A preflight
-/// may also use releases that are not enabled yet. Returns `None` if the action has to wait,
-/// because the files of a companion are not on the node yet.
+/// Extends a `Preflight` or an `Arrange` of one plugin to its companions. `Arrange` takes only
+/// their enabled releases. A preflight may also take *staged* ones, which are not enabled yet.
+///
+/// Returns `None` if the action has to wait, because the node lacks the files of a companion.
 fn with_companions(
     mut action: Action,
     spec: &NodeSpec,

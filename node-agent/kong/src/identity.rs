@@ -83,6 +83,7 @@ impl Identity {
         tree.map_or_else(|| Self::of_next_start(paths), Self::of_master)
     }
 
+    /// Reads the master's variables from its process, or from its unit if that is not permitted.
     fn of_master(tree: &ProcessTree) -> Self {
         let pid = tree.master.pid;
         let (source, variables) = match process::start_variables(pid) {
@@ -255,13 +256,13 @@ impl KongPaths<'_> {
 
     /// Saves the identity of the running master, unless the record already has it.
     fn record_master(&self, identity: &Identity, tree: &ProcessTree) {
+        // The unit has started Kong only if the master is its main process.
+        let starting_unit = unit_of(tree).filter(|unit| unit.main_pid() == Some(tree.master.pid));
         let last = LastMaster {
             prefix: self.prefix.to_owned(),
             rights: identity.rights.clone(),
             variables: identity.variables.clone(),
-            unit: unit_of(tree)
-                .filter(|unit| unit.main_pid() == Some(tree.master.pid))
-                .and_then(|unit| unit.name()),
+            unit: starting_unit.and_then(|unit| unit.name()),
         };
         if self.last_master().as_ref() == Some(&last) {
             return;

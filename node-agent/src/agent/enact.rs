@@ -3,11 +3,12 @@
 //! - `enact` changes a running Kong.
 //! - `arrange` changes what a stopped Kong loads at its next start.
 //!
-//! A change has three steps: verify and link the files, let the gateway change Kong, and record the
-//! outcome in the ledger.
+//! A change has three steps: verify and link the files, change Kong through its adapter (the
+//! *gateway*), and record the outcome in the ledger.
 //!
 //! Throughout, `wanted` is the whole list after the change, and `plugins` are those that change,
-//! each with the leader's *grant* (permission) for it.
+//! each with the leader's *grant* (permission) for it. `spec` is the desired state, if the leader
+//! has sent one.
 //!
 //! The *ledger* is the agent's state file; a label such as `"ledger.proven"` names a write for the
 //! tests that inject faults. Its `proven` is the list that Kong runs or will start with, and so the
@@ -50,8 +51,8 @@ impl Agent {
             record.last_reload = Some(Timestamp::now());
         });
 
-        // Read the rollback target only now: placing the files may have changed the directory
-        // from which it loads.
+        // Read the rollback target only now. If `place_files` has overwritten its files, it has
+        // also pointed it at the agent's own copies of them.
         let before = self.ledger.record().proven.clone();
         let outcome = self
             .change_kong(plugins, &wanted, &before, spec, observed)

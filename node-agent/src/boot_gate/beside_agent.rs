@@ -3,6 +3,9 @@
 //! The *boot gate*, the command that runs before Kong's start, must then leave the node to the
 //! agent. It only compares kong.conf and the plugin files with the desired state (the *spec*) in
 //! the agent's state file (the *ledger*).
+//!
+//! kong.conf loads kctl's plugins through a *link directory*, which has symbolic links to their
+//! releases. Messages call it a generation directory.
 
 use std::path::Path;
 
@@ -19,22 +22,22 @@ use crate::packages::Packages;
 
 /// Checks that everything is in place for Kong. Returns a sentence for the user.
 pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
-    let record = Ledger::peek(&config.state_dir)?;
-    if is_decommissioned(&record) {
+    let ledger = Ledger::peek(&config.state_dir)?;
+    if is_decommissioned(&ledger) {
         return Ok(DECOMMISSIONED_MESSAGE.into());
     }
 
-    let Some(spec) = record.spec.clone() else {
+    let Some(spec) = ledger.spec.clone() else {
         return Err(not_ready("the agent has no spec yet"));
     };
 
     let kong = Kong::without_cleanup(config.kong()?, Limits::default());
-    let (names, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
-    let plan = boot_plan::plan(&spec, &record, &names);
+    let (names_in_conf, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
+    let plan = boot_plan::plan(&spec, &ledger, &names_in_conf);
     let packages = Packages::read_only(&config.lua_dir);
 
     for (plugin, release) in &plan.wanted.listed {
-        if !names.iter().any(|name| name == plugin.as_str()) {
+        if !names_in_conf.iter().any(|name| name == plugin.as_str()) {
             return Err(not_ready(&format!("kong.conf does not list {plugin}")));
         }
         if !packages.verify(plugin, &release.placement()) {
@@ -53,8 +56,7 @@ pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
 }
 
-/// Whether `link_dir`, from which kong.conf loads kctl's plugins, links exactly the wanted
-/// releases.
+/// Whether `link_dir` links exactly the wanted releases. It is `None` if kong.conf names none.
 fn has_right_links(
     config: &Config,
     packages: &Packages,

@@ -14,7 +14,7 @@
 //! A node is *staying* unless it is being decommissioned, or is ephemeral and has gone silent. A
 //! node or group is *held* while a person has paused all changes on it.
 //!
-//! After the cluster was restored from a backup, agents only compare.
+//! After the cluster was restored from a backup, agents report differences but do not write.
 
 mod explain;
 
@@ -94,12 +94,7 @@ fn plan_writing(
     configs: &Configs,
 ) -> Option<Command> {
     let current = configs.applier.as_ref().map(|(node, _)| {
-        // An ephemeral node may have reconnected and renewed its lease just as it was marked
-        // silent.
-        let is_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
-        // An applier that is out of touch may write until its lease has expired. One that reports
-        // that its Kong is down cannot write.
-        let may_be_writing = is_silent || fleet.liveness(node, now) != Liveness::Live;
+        let may_be_writing = is_out_of_touch(state, fleet, now, node);
         CurrentApplier {
             node,
             may_be_writing,
@@ -125,6 +120,13 @@ fn plan_writing(
     }
 }
 
+/// Whether the leader cannot know what the node does. It may then write until its lease expires.
+fn is_out_of_touch(state: &ClusterState, fleet: &Fleet, now: Timestamp, node: &NodeId) -> bool {
+    // This counts even for a live node, which may have renewed its lease just as it was marked.
+    let is_marked_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
+    is_marked_silent || fleet.liveness(node, now) != Liveness::Live
+}
+
 /// Concludes the newest revision once every writer has finished, and its data planes have followed.
 fn plan_conclusion(
     state: &ClusterState,
@@ -137,18 +139,18 @@ fn plan_conclusion(
         return None;
     }
 
-    // Agents skip the configurations of suspended plugins, such as one that is being removed. A
-    // report is outdated if it skipped other plugins than those that are suspended now.
+    // Agents skip the configurations of suspended plugins, such as one that is being removed.
     let suspended = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
         let report = report_of(state, fleet, configs, node)?;
-        // A data plane without the revision delays it only as long as it serves requests.
-        let is_final = report.is_done()
-            && report.except == suspended
-            && data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
-                .is_none();
-        if !is_final {
+        let has_skipped_other_plugins = report.except != suspended;
+        if !report.is_done() || has_skipped_other_plugins {
+            return None;
+        }
+        // Wait for each data plane that lacks the revision, unless it has stopped serving requests.
+        let until = WaitUntil::Stopped;
+        if data_planes::find_lagging(state, fleet, now, &report.late, until).is_some() {
             return None;
         }
         reports.push(report);
@@ -186,7 +188,8 @@ pub fn applier_report<'a>(
     fleet: &'a Fleet,
     configs: &Configs,
 ) -> Option<&'a ConfigReport> {
-    report_of(state, fleet, configs, &configs.applier.as_ref()?.0)
+    let (applier, _grant) = configs.applier.as_ref()?;
+    report_of(state, fleet, configs, applier)
 }
 
 /// The node's report, if it answers the applier's present grant.

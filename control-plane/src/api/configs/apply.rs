@@ -87,15 +87,15 @@ impl Api {
                 .view(|sources| kctl_admission::configs::ensure_writable(sources, &update.group))?;
         }
 
+        // Ask only for the differences, not for a list of all configurations.
         let no_listing = None;
         let compared = self
             .compare_with_kong(update.group.clone(), update.request.clone(), no_listing)
             .await?;
-        if update.base.is_some_and(|base| base != compared.base) {
-            return Err(Fault::new(
-                Code::CONFIG_CHANGED,
-                "a newer revision has come",
-            ));
+        let newest_revision = compared.base;
+        if update.base.is_some_and(|base| base != newest_revision) {
+            let message = "a newer revision has come";
+            return Err(Fault::new(Code::CONFIG_CHANGED, message));
         }
         let mut comparison = self.comparison_view(&compared, update.check);
         if update.undo_to.is_some() {

@@ -1,5 +1,8 @@
 //! Finds lines of kong.conf that Kong ignores or misreads, so that an edit would not have the
 //! intended effect.
+//!
+//! The oldest versions of Kong have a YAML file instead. For that, `as_conf` returns `None`, and
+//! nothing is checked.
 
 use std::path::Path;
 
@@ -27,11 +30,8 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
     if has_effective_line {
         return Ok(());
     }
-    if let Some(line) = kong_conf
-        .ignored_settings()
-        .into_iter()
-        .find(|line| line.key == key)
-    {
+    let mut ignored_lines = kong_conf.ignored_settings().into_iter();
+    if let Some(line) = ignored_lines.find(|line| line.key == key) {
         let message = format!(
             "Kong ignores `{key}` in line {} of {path}: {}; write `{}`",
             line.line_number(),

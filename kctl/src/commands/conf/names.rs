@@ -16,11 +16,14 @@ use crate::fail::Outcome;
 
 /// Validates the names on the command line. `verb` is the subcommand, for the hint.
 pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
-    let Err(error) = args.names.iter().try_for_each(|name| check_name(name)) else {
-        return Ok(args.names.iter().cloned().collect());
-    };
+    for name in &args.names {
+        check_name(name).map_err(|error| add_hint(error, verb, args))?;
+    }
+    Ok(args.names.iter().cloned().collect())
+}
 
-    // The user may have pasted a list such as `a,b`. Then the hint has the corrected command.
+/// The user may have pasted a list such as `a,b`. Then the hint has the corrected command.
+fn add_hint(error: Fault, verb: &str, args: &ConfEditArgs) -> Fault {
     let intended_names = intended_names(&args.names.join(" "));
     let can_correct =
         !intended_names.is_empty() && intended_names.iter().all(|name| check_name(name).is_ok());
@@ -33,7 +36,7 @@ pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
     } else {
         format!("kctl explain {}", error.code)
     };
-    Err(error.hint(hint).into())
+    error.hint(hint)
 }
 
 fn check_name(name: &str) -> Result<(), Fault> {
@@ -65,19 +68,11 @@ pub fn ensure_not_only_bundled(
     let listed = conf.plugins().unwrap_or_default();
     let Some(name) = remove
         .iter()
-        .find(|name| !listed.contains(name) && is_in_bundled(args, &listed, name))
+        .find(|name| !listed.contains(name) && is_loaded_via_bundled(args, &listed, name))
     else {
         return Ok(());
     };
-    let bundled_plugins = BUNDLED
-        .iter()
-        .map(|(name, _)| (*name).to_owned())
-        .filter(|name| is_bundled_in(name, kong_version(args)));
-    let custom_plugins = listed.iter().filter(|name| *name != "bundled").cloned();
-    let kept: Vec<String> = bundled_plugins
-        .chain(custom_plugins)
-        .filter(|name| !remove.contains(name))
-        .collect();
+    let kept = list_plugins_to_keep(args, &listed, remove);
     let message = format!(
         "{} loads `{name}` as a part of `bundled`, \
          which stands for all plugins that come with Kong",
@@ -91,6 +86,23 @@ pub fn ensure_not_only_bundled(
         .into())
 }
 
+/// Spells out `bundled` in `listed`, and leaves out the names in `remove`.
+fn list_plugins_to_keep(
+    args: &ConfFileArgs,
+    listed: &[String],
+    remove: &BTreeSet<String>,
+) -> Vec<String> {
+    let bundled_plugins = BUNDLED
+        .iter()
+        .map(|(name, _)| (*name).to_owned())
+        .filter(|name| is_bundled_in(name, kong_version(args)));
+    let custom_plugins = listed.iter().filter(|name| *name != "bundled").cloned();
+    bundled_plugins
+        .chain(custom_plugins)
+        .filter(|name| !remove.contains(name))
+        .collect()
+}
+
 /// A warning for each removed name that `bundled` still includes.
 pub fn still_loaded_warnings(
     args: &ConfFileArgs,
@@ -100,12 +112,12 @@ pub fn still_loaded_warnings(
     let listed = conf.plugins().unwrap_or_default();
     removed
         .iter()
-        .filter(|name| is_in_bundled(args, &listed, name))
+        .filter(|name| is_loaded_via_bundled(args, &listed, name))
         .map(|name| format!("Kong still loads `{name}`, which is a part of `bundled`"))
         .collect()
 }
 
-fn is_in_bundled(args: &ConfFileArgs, listed: &[String], name: &str) -> bool {
+fn is_loaded_via_bundled(args: &ConfFileArgs, listed: &[String], name: &str) -> bool {
     listed.iter().any(|listed| listed == "bundled") && is_bundled_in(name, kong_version(args))
 }
 

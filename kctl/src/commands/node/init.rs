@@ -68,12 +68,17 @@ pub async fn run(
     let _lock = machine::lock_as_root(args.run.dry_run)?;
 
     let secret = token.token.to_string();
-    let NodeSettings { config, file, kong } = if machine::exists(Path::new(AGENT_CONFIG)) {
+    let settings = if machine::exists(Path::new(AGENT_CONFIG)) {
         options.load_existing_config(&secret).await?
     } else {
         options.generate_config(&secret).await?
     };
-    let lacked_agent_toml = matches!(file, AgentConfig::Missing(_));
+    let NodeSettings {
+        config,
+        file: toml_state,
+        kong,
+    } = settings;
+    let lacked_agent_toml = matches!(toml_state, AgentConfig::Missing(_));
     let local = find_plugins_to_take_over(&config, &kong)?;
     let node = Node {
         config: Config {
@@ -85,7 +90,7 @@ pub async fn run(
         local,
     };
 
-    let facts = node.gather_facts(file, &kong).await?;
+    let facts = node.gather_facts(toml_state, &kong).await?;
     let mut plan = plan::plan_node(&machine::survey(kong.unit.as_deref())?, &facts);
 
     let id = &node.config.node;
@@ -128,7 +133,8 @@ pub async fn run(
 }
 
 /// Finds the plugins that `--local` has installed on this Kong. The agent takes them over only if
-/// agent.toml names their directory: as the one to copy releases from, or else as its own.
+/// they are in `former_lua_dir`, from which it copies releases. If agent.toml does not set that,
+/// they must be in `lua_dir`, the agent's own directory.
 fn find_plugins_to_take_over(
     config: &Config,
     kong: &Installation,
@@ -181,7 +187,7 @@ impl Node {
     }
 
     /// Checks the token, and collects what the plan depends on.
-    async fn gather_facts(&self, file: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
+    async fn gather_facts(&self, toml_state: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
         // A running agent holds the lock of its state file, the ledger.
@@ -199,7 +205,7 @@ impl Node {
         // Check the token only if it will be used: to get a certificate, or in the agent.toml of an
         // ephemeral node. So repeating the command still works after the token has expired.
         let needs_certificate = certificates.chain.is_empty();
-        let stores_token = config.ephemeral && !matches!(file, AgentConfig::Current);
+        let stores_token = config.ephemeral && !matches!(toml_state, AgentConfig::Current);
         if needs_certificate || stores_token {
             self.token.check().await?;
         }
@@ -209,7 +215,7 @@ impl Node {
             None => false,
         };
         Ok(NodeFacts {
-            config: file,
+            config: toml_state,
             is_running: is_agent_running,
             is_kong_running: kong.is_running,
             kong_unit: kong.unit.clone(),
@@ -243,12 +249,11 @@ impl Node {
     /// Whether agent.toml names members, and none of them is among the token's.
     fn names_other_members(&self) -> bool {
         let configured_members = &self.config.control_plane;
+        let token_members = &self.token.token.members;
         let is_in_token = |url: &String| {
-            self.token
-                .token
-                .members
+            token_members
                 .iter()
-                .any(|m| host_of(m) == host_of(url))
+                .any(|member| host_of(member) == host_of(url))
         };
         !configured_members.is_empty() && !configured_members.iter().any(is_in_token)
     }

@@ -4,6 +4,8 @@
 //! for them. It does so only if the traffic samples have shown a recent crash or stall. A frozen
 //! database also delays `/status`, but then the workers still answer other requests, and a reload
 //! must wait for the database.
+//!
+//! `prepared` is always the settings that `kong prepare` wrote.
 
 use std::time::Duration;
 
@@ -37,25 +39,31 @@ impl Kong {
     async fn wait_until_unresponsive(&self, prepared: &KongEnv) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.traffic.has_broken_workers() {
-                continue;
-            }
-            let Some(api) = self
-                .status_api(prepared)
-                .or_else(|| self.admin_api(prepared))
-            else {
-                continue;
-            };
-
-            // A recent call has already timed out below, so do not wait again.
-            if self.traffic.has_hung_workers() {
-                return;
-            }
-            if tokio::time::timeout(ANSWER_TIMEOUT, api.is_answering()).await != Ok(true) {
-                self.traffic.record_hung_workers();
+            let has_crash_or_stall = self.traffic.has_broken_workers();
+            if has_crash_or_stall && self.fails_to_answer(prepared).await {
                 return;
             }
         }
+    }
+
+    /// Tests the workers with the simplest request. Returns false if Kong has no API to ask.
+    async fn fails_to_answer(&self, prepared: &KongEnv) -> bool {
+        let Some(api) = self
+            .status_api(prepared)
+            .or_else(|| self.admin_api(prepared))
+        else {
+            return false;
+        };
+
+        let has_failed_recently = self.traffic.has_hung_workers();
+        if has_failed_recently {
+            return true;
+        }
+        if tokio::time::timeout(ANSWER_TIMEOUT, api.is_answering()).await == Ok(true) {
+            return false;
+        }
+        self.traffic.record_hung_workers();
+        true
     }
 
     /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the

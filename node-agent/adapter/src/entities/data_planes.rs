@@ -41,21 +41,28 @@ impl Kong {
     /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the
     /// plugins that it uses.
     pub(crate) async fn observe_planes(&self, observation: &mut KongObservation) {
-        if observation.facts.role == KongRole::DataPlane
-            && let (Ok(prepared), Some(listed)) =
-                (self.read_prepared(), &observation.prepared_plugins)
-        {
-            observation.facts.in_use = self.entities.config_cache().names(self.prefix(), &prepared);
-            observation
-                .facts
-                .in_use
-                .retain(|name| listed.contains(name));
+        if observation.facts.role == KongRole::DataPlane {
+            self.observe_plugins_in_use(observation);
         }
 
+        // This field comes from the Admin API's `GET /`.
         let has_admin_api_answered = observation.enabled_in_cluster.is_some();
         if observation.facts.role == KongRole::ControlPlane && has_admin_api_answered {
             observation.facts.lost_planes = self.list_lost_planes().await;
         }
+    }
+
+    /// Finds those of Kong's enabled plugins that its cached configuration uses.
+    fn observe_plugins_in_use(&self, observation: &mut KongObservation) {
+        let Ok(settings) = self.read_prepared() else {
+            return;
+        };
+        let Some(enabled_plugins) = &observation.prepared_plugins else {
+            return;
+        };
+        let mut names = self.entities.config_cache().names(self.prefix(), &settings);
+        names.retain(|name| enabled_plugins.contains(name));
+        observation.facts.in_use = names;
     }
 
     async fn list_lost_planes(&self) -> Vec<LostPlane> {

@@ -20,8 +20,9 @@ use super::detach_watches::DetachWatches;
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityState {
+    /// For how long each plugin that is being removed has had no entities.
     detach_watches: DetachWatches,
-    /// Held while the file is replaced that records what Kong's data planes run.
+    /// Serializes writes of `data-planes.json`, which records what each data plane runs.
     data_planes_lock: tokio::sync::Mutex<()>,
     /// The plugins that are named in Kong's own cache of its configuration.
     config_cache: ConfigCache,
@@ -59,7 +60,8 @@ pub(super) struct LastEdit {
     pub edited: String,
 }
 
-/// The last search for the Kubernetes objects that configure `plugins`.
+/// With the ingress controller, entities come from Kubernetes objects. This is the last search for
+/// the objects that configure `plugins`.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub at: Instant,
@@ -70,9 +72,10 @@ pub(super) struct Scan {
     pub advice: BTreeMap<String, String>,
 }
 
-/// Identifies the entities that Kong lists.
+/// The cache key for Kong's answers, which stay the same until its configuration or workers change.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct LoadedVersion {
+    /// Kong's hash of its configuration.
     pub hash: String,
     /// New workers may have other schemas, and so show other defaults for the same text.
     pub workers: Vec<ProcessId>,

@@ -18,7 +18,7 @@ use kctl_kong::logs::uncaught::{self, Module};
 use kctl_kong::logs::{entry, error_log};
 use kctl_kong::process::{self, ProcessId, plugin_servers};
 use kctl_kong::servers::Server;
-use kctl_log_format::{Fields, split_request_line};
+use kctl_log_format::{Fields, Response, split_request_line};
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
@@ -45,13 +45,15 @@ pub(super) struct Sampler {
     pub(super) worker_set: Option<WorkerSet>,
     pub(super) error_logs: Vec<LogFile>,
     pub(super) access_log: Option<AccessLog>,
+    /// The test requests that the agent has sent through the proxy.
     pub(super) probes: SentProbes,
     pub(super) sources: Sources,
     /// The Lua files of kctl's plugins, to attribute errors to them.
     pub(super) modules: Vec<Module>,
     /// The access log showed whether Kong had traffic before the first sample.
     pub(super) has_history: bool,
-    /// The files of the first error log when the master was last seen to have one of them open.
+    /// The files of `proxy_error_log` at the last successful check that the master writes to it.
+    /// The check is repeated only if they change, as after a rotation.
     verified_log_files: Option<Vec<FileId>>,
     servers: Vec<WatchedServer>,
 }
@@ -172,18 +174,7 @@ impl Sampler {
             return Lines::default();
         };
         log.read(age, &mut self.probes, &mut |response, admin_segment| {
-            let target = response.target?;
-            // A path that begins like one of the Admin API, such as `/plugins`, may have gone
-            // there. It counts only if a route spells out that first segment.
-            if admin_segment.is_some_and(|segment| !routes.names_segment(target, segment)) {
-                return None;
-            }
-            routes.attribute(
-                response.method,
-                response.host,
-                target,
-                Some(response.status),
-            )
+            find_route_of_response(response, admin_segment, routes)
         })
     }
 
@@ -198,7 +189,8 @@ impl Sampler {
         let version = prepared.dialect.version;
         let mut totals = ErrorLogTotals::default();
         for log in &mut self.error_logs {
-            totals.skipped_bytes += read_chunks(log, &mut Vec::new(), |text| {
+            let mut buffer = Vec::new();
+            totals.skipped_bytes += read_chunks(log, &mut buffer, |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
                         let route = find_route_of_entry(entry, fields, routes);
@@ -220,9 +212,9 @@ impl Sampler {
     /// The latest exit of each server that has had one since the last sample. A server restarts at
     /// most once a second.
     fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
-        // Going through ticks converts the file's time to a `Timestamp` that is not in the future.
-        let in_use_since = process::time_of(process::ticks_of(prepared.modified));
-        let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
+        // The conversion to clock ticks and back gives a `Timestamp` that is not in the future.
+        let prepared_at = process::time_of(process::ticks_of(prepared.modified));
+        let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
 
         let mut new_exits = Vec::new();
         for WatchedServer { server, exit_count } in &mut self.servers {
@@ -231,7 +223,7 @@ impl Sampler {
                 Some(previous_count) => exits.count > previous_count,
                 // The server has no earlier count. Its exit is new if it is recent, and happened
                 // under the current settings.
-                None => exits.at >= since,
+                None => exits.at >= recent_since && exits.at >= prepared_at,
             };
             *exit_count = Some(exits.count);
             if is_new {
@@ -252,11 +244,11 @@ impl Sampler {
             return Some(format!("log_level = {level} hides errors"));
         }
 
-        // Searching the master's open files is needed only after the log's files have changed.
-        let log = self.error_logs.first()?;
-        let files = Some(Vec::from_iter(log.ids()));
-        if self.verified_log_files == files || log.is_written_by(master) {
-            self.verified_log_files = files;
+        let proxy_log = self.error_logs.first()?;
+        let files = Vec::from_iter(proxy_log.ids());
+        let is_verified = self.verified_log_files.as_ref() == Some(&files);
+        if is_verified || proxy_log.is_written_by(master) {
+            self.verified_log_files = Some(files);
             return None;
         }
         let setting = prepared.get("proxy_error_log").unwrap_or("logs/error.log");
@@ -264,6 +256,26 @@ impl Sampler {
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
     }
+}
+
+/// The route of a response in the access log.
+///
+/// Kong's Admin API may log to the same file. If the path looks like one of that API, such as
+/// `/plugins/1`, then `admin_segment` is its first segment. Such a response counts only if a
+/// route's path has that segment too, so a catch-all route like `/` does not get it.
+fn find_route_of_response(
+    response: &Response<'_>,
+    admin_segment: Option<&str>,
+    routes: &mut Routes,
+) -> Option<RouteKey> {
+    let target = response.target?;
+    if let Some(segment) = admin_segment
+        && !routes.names_segment(target, segment)
+    {
+        return None;
+    }
+    let status = Some(response.status);
+    routes.attribute(response.method, response.host, target, status)
 }
 
 /// The route of the request in an entry of the error log. It uses only the `fields` that the access

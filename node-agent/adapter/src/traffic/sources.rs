@@ -65,13 +65,15 @@ pub(super) struct Sources {
     log: Result<ChosenLog, NoLog>,
     /// How `log` is buffered, or how old workers buffer it if that delays lines longer.
     buffering: Buffering,
+    /// When Kong has reloaded, which tells the responses of old and new workers apart.
     reloads: Reloads,
     silence: Silence,
     counter: RequestCounter,
     metrics: Metrics,
+    /// Chooses the routes that the metrics count, because the log lacks their hosts.
     handover: Handover,
-    /// Failures of upstreams that wait for their 5xx. Each source has a copy, because both may
-    /// show the same response.
+    /// Upstream failures from the error log that are not yet matched with a 5xx response. The
+    /// access log and the metrics each have a copy, because both may show that response.
     failures_for_log: UpstreamFailures,
     failures_for_metrics: UpstreamFailures,
     /// When the log last gave all answers. Metrics from before would repeat them.
@@ -96,7 +98,8 @@ impl Default for Sources {
 }
 
 impl Sources {
-    /// Takes the log of new workers. What is known about the same log stays.
+    /// Sets the access log after the workers have changed. If it is the same file in the same
+    /// format, the verdict on its silence stays.
     pub fn set_log(&mut self, log: Result<ChosenLog, NoLog>) {
         let buffering = log.as_ref().map(|log| log.buffering).unwrap_or_default();
         match (&self.log, &log) {
@@ -127,8 +130,8 @@ impl Sources {
         self.buffering != Buffering::None
     }
 
-    /// Adds the requests and responses to a sample that has its workers and readings. Returns what
-    /// to ask Kong's APIs for until the next sample.
+    /// Adds the requests and responses to `sample`. Returns what to ask Kong's APIs for until the
+    /// next sample. If the log lacks lines, `witness` is asked for causes, such as a full disk.
     pub fn combine(
         &mut self,
         inputs: Inputs,
@@ -142,12 +145,11 @@ impl Sources {
 
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
-        sample.is_counted =
-            inputs.counted.is_some() || inputs.lines.is_complete || self.log_gives_statuses();
+        sample.is_counted = self.can_count_requests(&inputs);
         self.add_responses(inputs, lack, routes, sample, now);
         sample.blind_spots = self.list_blind_spots(lack, routes);
-        sample.are_statuses_delayed =
-            self.is_buffered() || self.prefers_metrics(lack) || self.handover.is_active();
+        let uses_metrics = self.prefers_metrics(lack) || self.handover.is_active();
+        sample.are_statuses_delayed = uses_metrics || self.is_buffered();
 
         self.choose_demand(lack, now)
     }
@@ -180,17 +182,28 @@ impl Sources {
         }
     }
 
+    fn can_count_requests(&self, inputs: &Inputs) -> bool {
+        let has_nginx_counter = inputs.counted.is_some();
+        let can_count_lines = inputs.lines.is_complete || self.log_gives_statuses();
+        has_nginx_counter || can_count_lines
+    }
+
     fn choose_demand(&self, lack: Lack, now: Timestamp) -> Demand {
+        let is_log_complete = lack != Lack::Statuses && self.silence.is_trusted();
         Demand {
-            log_shows_traffic: lack != Lack::Statuses
-                && !self.is_buffered()
-                && self.silence.is_trusted(),
-            scraping: match lack {
-                Lack::Nothing => Scraping::Never,
-                Lack::Hosts if self.handover.needs_scrape(now) => Scraping::Often,
-                Lack::Hosts if !self.handover.is_active() => Scraping::Seldom,
-                Lack::Hosts | Lack::Paths | Lack::Statuses => Scraping::OftenInChange,
-            },
+            log_shows_traffic: is_log_complete && !self.is_buffered(),
+            scraping: self.choose_scraping(lack, now),
+        }
+    }
+
+    /// How often to read the metrics.
+    fn choose_scraping(&self, lack: Lack, now: Timestamp) -> Scraping {
+        match lack {
+            Lack::Nothing => Scraping::Never,
+            Lack::Hosts if self.handover.needs_scrape(now) => Scraping::Often,
+            // The log still counts all routes.
+            Lack::Hosts if !self.handover.is_active() => Scraping::Seldom,
+            Lack::Hosts | Lack::Paths | Lack::Statuses => Scraping::OftenInChange,
         }
     }
 

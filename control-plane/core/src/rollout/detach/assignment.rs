@@ -48,8 +48,8 @@ pub(super) fn plan_applier(
 ) -> Option<Command> {
     let operation = round.operation;
 
-    // Only an unreachable applier may still be writing. A reachable one is replaced only if it has
-    // to re-create entities but lacks the plugin, so it cannot have written any.
+    // Only an unreachable applier may still be writing. The other reason to replace an applier is
+    // that its Kong lacks the plugin, and such a Kong accepts none of the plugin's entities.
     let current = operation.applier.as_ref().map(|applier| CurrentApplier {
         node: &applier.node,
         may_be_writing: !is_reachable(round, &applier.node),
@@ -68,12 +68,21 @@ pub(super) fn plan_applier(
     };
 
     // Without a successor, an applier that only lacks the plugin keeps the task.
-    let is_current_reachable = current.is_some_and(|applier| !applier.may_be_writing);
+    let is_current_reachable = current.is_some_and(|applier| is_reachable(round, applier.node));
     if successors.is_empty() && is_current_reachable {
         return None;
     }
-    // The first applier begins the removal, which a hold or a closed maintenance window forbids.
-    // Later changes of the applier are always allowed.
+    assign_one_of(round, &successors, appliers)
+}
+
+fn assign_one_of(
+    round: &mut PlanningRound<'_>,
+    successors: &[&NodeId],
+    appliers: &mut BTreeSet<NodeId>,
+) -> Option<Command> {
+    let operation = round.operation;
+    // The first applier begins the removal, so it waits while a person has paused the group, or
+    // its maintenance window is closed. Later changes of the applier are always allowed.
     if operation.is_untouched()
         && let Some(waiting) = limits::check_group_open(round, StepKind::Detach)
     {

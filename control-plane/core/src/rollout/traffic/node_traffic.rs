@@ -4,7 +4,7 @@
 //! *side effects*: uncaught errors that other plugins began to throw with the change.
 //!
 //! *Peers* are nodes with traffic that did not get the change. A change is *reverted* if it was
-//! rolled back or undone.
+//! rolled back or undone. A finding is *clear* if the figures prove the harm.
 //!
 //! The *timeline* has the node's counts of requests and errors in short slices of time. An agent
 //! reports times by its own clock. The leader aligns the two clocks by taking the end of the
@@ -55,7 +55,7 @@ pub struct NodeTraffic<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct NodeChange<'a> {
     pub group: &'a GroupName,
-    /// The key under which the agent reports its routes.
+    /// Names the change in the agent's report, which has the traffic of the routes that it affects.
     pub key: &'a str,
     pub changed_at: Timestamp,
     /// Since when all requests meet the change.
@@ -147,7 +147,7 @@ impl<'a> NodeTraffic<'a> {
     ) -> JudgedNode<'a> {
         let mut findings = self.judge_whole_node(change.changed_at, peers);
         findings.extend(self.find_side_effect(state, change.group, change.changed_at, peers));
-        let on_routes = self.judge_routes(state, change, peers);
+        let on_routes = self.judge_changed_routes(state, change, peers);
         if self.do_routes_differ_from_node(change) {
             findings = locate_on_routes(findings, on_routes);
         } else {
@@ -191,7 +191,7 @@ impl<'a> NodeTraffic<'a> {
         })
     }
 
-    fn judge_routes(
+    fn judge_changed_routes(
         &self,
         state: &ClusterState,
         change: NodeChange<'_>,
@@ -207,6 +207,7 @@ impl<'a> NodeTraffic<'a> {
         if counts_by_route(&node) {
             peer_routes.retain(counts_by_route);
         }
+        // The judge compares the answers before `at` with those since `from`.
         let since_change = RouteChange {
             node,
             at: change.changed_at,
@@ -214,17 +215,15 @@ impl<'a> NodeTraffic<'a> {
             peers: &peer_routes,
             reverted: &self.list_reverted_effects(state, change.changed_at),
         };
-        let mut findings = judge_routes(RouteChange {
+        let since_served = RouteChange {
             from: change.served_at,
             ..since_change
-        });
+        };
+        let mut findings = judge_routes(since_served);
         // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
         if change.served_at > change.changed_at {
-            findings.extend(
-                judge_routes(since_change)
-                    .into_iter()
-                    .filter(Finding::is_clear),
-            );
+            let early_findings = judge_routes(since_change);
+            findings.extend(early_findings.into_iter().filter(Finding::is_clear));
         }
         // Peers without figures by route may have the same outage, so it cannot be ruled out here.
         if peer_routes.is_empty() && !peers.is_empty() {
@@ -244,6 +243,7 @@ impl<'a> NodeTraffic<'a> {
             .filter_map(|operation| reverts::find_effect_on(operation, self.node))
             .collect();
         let revisions = reverts::list_revisions(state, self.node, self.is_hybrid);
+        // Kong serves a reverted revision of the configurations until it notices the revert.
         let delay_ms = self.report.config_delay_ms;
         periods.extend(revisions.map(|period| period.start..period.end.plus_ms(delay_ms)));
         periods
@@ -283,8 +283,9 @@ fn doubt_possible_outages(findings: &mut [Finding]) {
     }
 }
 
-/// Puts the findings on routes first, because they say where the harm is. The node's verdict may be
-/// clear while the route's still needs more requests, so it quotes the route too.
+/// Merges both lists, with the findings on routes first, because they say where the harm is. If a
+/// harm is clear on the node, but a route needs more requests to prove it, the node's finding
+/// quotes that route's figures.
 fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
     for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
         if let Some(route) = on_routes

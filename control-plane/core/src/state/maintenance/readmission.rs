@@ -4,8 +4,9 @@
 //! leader rejects an agent of another installation, of a decommissioned node, or whose state was
 //! restored from an old copy.
 //!
-//! A [`Grant`] is a position in the Raft log. `Node::since` is the position at which the node's
-//! agent was accepted. What the node proved before that no longer counts.
+//! An operation *grants* each of its steps to a node, whose agent then *proves* that it has done
+//! the step. A [`Grant`] is a position in the Raft log. So is `Node::since`, at which the node's
+//! agent was accepted. Proofs from before that no longer count.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -86,7 +87,7 @@ pub(super) fn readmit(
     Ok(())
 }
 
-/// Makes the node start over in each step that is not over, unless it is excused there.
+/// Makes the node start over in each step that is not over, unless the step may skip the node.
 fn reset_progress(operation: &mut Operation, node: &NodeId) {
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         if let Some(entry) = step.nodes.get_mut(node)

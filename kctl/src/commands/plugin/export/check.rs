@@ -12,7 +12,7 @@ use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::installation::locate;
 use kctl_kong::logs::kong_messages;
-use kctl_lint::{KongTarget, format_location};
+use kctl_lint::{KongTarget, LintReport, format_location};
 use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -43,37 +43,48 @@ pub fn check_releases(
     let files = releases
         .iter()
         .flat_map(|release| release.loaded.package.installed_files());
-    let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
-    let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
+    let exported_modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     for release in releases {
-        let plugin = &release.loaded.package.plugin;
         let reports = source::lint_for_kongs(&release.loaded, args, kongs)?;
-        for finding in reports.iter().flat_map(|report| &report.findings) {
-            // The linter only warns of a missing module, because a node may have it. An export has
-            // to be complete.
-            let Some(module) = &finding.missing_module else {
-                continue;
-            };
-            // With `--policy`, the user has set this rule's level, and the linter has applied it.
-            let has_user_policy = args.policy.iter().any(|policy| policy.rule == finding.rule);
-            let may_be_present =
-                image_has_libraries || is_exported(module) || image.find_module(module).is_some();
-            if may_be_present || has_user_policy {
-                continue;
-            }
-
-            let place = format_location(&finding.file, finding.line as usize);
-            let message = format!(
-                "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
-            );
-            let hint = format!(
-                "add its source to the command; if the image has it: --policy {}=warning",
-                finding.rule
-            );
-            return Err(Fault::new(Code::MISSING_DEPENDENCY, message)
-                .hint(hint)
-                .into());
+        if !image_has_libraries {
+            ensure_modules_exist(release, &reports, args, &exported_modules, image)?;
         }
+    }
+    Ok(())
+}
+
+/// Fails if the release requires a module that neither Kong, the export nor the image has. The
+/// linter only warns of that, because a node may have the module. But an export must be complete.
+fn ensure_modules_exist(
+    release: &Release,
+    reports: &[LintReport],
+    args: &LintPolicyArgs,
+    exported_modules: &BTreeSet<String>,
+    image: &BaseImage,
+) -> Result<(), Fault> {
+    let plugin = &release.loaded.package.plugin;
+    for finding in reports.iter().flat_map(|report| &report.findings) {
+        let Some(module) = &finding.missing_module else {
+            continue;
+        };
+        let is_exported = exported_modules.contains(module.trim_end_matches(".init"));
+        if is_exported || image.find_module(module).is_some() {
+            continue;
+        }
+        // With `--policy`, the user has set this rule's level, and the linter has applied it.
+        if args.policy.iter().any(|policy| policy.rule == finding.rule) {
+            continue;
+        }
+
+        let place = format_location(&finding.file, finding.line as usize);
+        let message = format!(
+            "{place}{plugin} requires {module}, which is neither in the export nor in Kong"
+        );
+        let hint = format!(
+            "add its source to the command; if the image has it: --policy {}=warning",
+            finding.rule
+        );
+        return Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(hint));
     }
     Ok(())
 }
@@ -202,6 +213,7 @@ impl LocalKong {
     /// Writes the plugins to `lua_dir`, and a kong.conf that loads them from there.
     fn write_tree_and_conf(&self, tree: &Tree<'_>, lua_dir: &Path, image: &BaseImage) -> Outcome {
         tree.write_files(lua_dir)?;
+        // Leave out the image's plugins and settings that may work only in the final container.
         let reduced_image = image.for_test();
         let export_settings = tree.settings(lua_dir, &reduced_image)?;
         let mut settings = reduced_image.into_settings();

@@ -110,6 +110,7 @@ fn is_required(schema: &Schema, field: &str) -> bool {
 /// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin may
 /// have a field named `config`.
 pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
+    // A schema lists the plugin's field `x` under the path `config.x`.
     let has_no_field_named_config =
         schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
     let has_one_field = config.as_object().is_some_and(|fields| fields.len() == 1);
@@ -121,8 +122,9 @@ pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
     }
 }
 
-/// Removes the fields that `other` has and `own` lacks, and returns their paths. A field that both
-/// lack stays, so that Kong reports a misspelt name.
+/// Fits `config` to the release with the schema `own`, when `--against` compares it with another
+/// release. Removes the fields that only the `other` schema has, and returns their paths. A field
+/// that both lack stays, so that Kong reports a misspelt name.
 pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -> Vec<String> {
     let foreign_paths = other
         .fields

@@ -2,8 +2,8 @@
 //! an error.
 //!
 //! Pure: the leader's state, the reports of the agents and the time come in as [`ViewSources`].
-//! A member's API proposes what is decided here. `apply` checks the operation again, because the
-//! state can change in between.
+//! The API then proposes the operation to the Raft log. The state machine checks it again when it
+//! applies the entry, because the state can change in between.
 //!
 //! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. A request is a
 //! *retry* if an earlier one had the same id and the same body.
@@ -180,10 +180,11 @@ impl OperationRequest {
 /// older member would silently drop the setting.
 fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
     // The feature level is the newest format of the state that all members know.
-    let needed_level = if kind == OperationKind::Remove {
-        Level::FOUR
-    } else {
-        Level::THREE
+    const CHECKS_OF_INSTALLS: Level = Level::THREE;
+    const CHECKS_OF_REMOVALS: Level = Level::FOUR;
+    let needed_level = match kind {
+        OperationKind::Remove => CHECKS_OF_REMOVALS,
+        _ => CHECKS_OF_INSTALLS,
     };
     state.feature_level >= needed_level
 }

@@ -1,4 +1,7 @@
-//! The sources that a command asks for, and its options.
+//! The sources that a command such as `kctl plugin install` asks for, and its options.
+//!
+//! A *source* is a directory, archive or rock that has one or more plugins. A rock's *origin* is
+//! the server from which it was installed.
 
 use std::path::PathBuf;
 
@@ -14,7 +17,8 @@ use crate::{Destination, Reference};
 #[derive(Debug)]
 pub struct Request {
     pub(crate) options: Options,
-    /// The sources, each with the plugins to pack from it. An empty list means `options.choice`.
+    /// The sources, each with the plugins to pack from it. A source without choices of its own
+    /// uses `options.choice`.
     pub(crate) references: Vec<(Reference, Vec<PluginChoice>)>,
     pub(crate) origins: Origins,
 }
@@ -29,10 +33,11 @@ pub struct Options {
     /// A source with several plugins gives them all, instead of an error.
     pub takes_all_plugins: bool,
     pub nginx: Vec<NginxSetting>,
-    /// The digest of the first source.
+    /// The checksum that the first source must have.
     pub sha256: Option<Digest>,
     /// The values of `--rocks-server`, which replace the servers of the configuration.
     pub servers: Vec<String>,
+    /// The file of `--lock`, which records the chosen version of each rock.
     pub lock: Option<PathBuf>,
     /// Resolve again and replace the lock.
     pub renews_lock: bool,
@@ -45,7 +50,7 @@ pub struct Options {
 pub struct PluginChoice {
     /// Chooses among several plugins.
     pub name: Option<String>,
-    /// The name of a second instance.
+    /// Installs a copy under this name, so that the plugin can run twice on one request.
     pub instance: Option<String>,
     pub priority: Option<i32>,
     /// Replaces the plugin's own version.
@@ -72,15 +77,16 @@ impl Request {
             self.references.push((reference, Vec::new()));
             return;
         };
-        // An empty list stands for `options.choice`, which adding to it would lose.
-        let same_source = self
-            .references
-            .iter_mut()
-            .find(|(known, choices)| *known == reference && !choices.is_empty());
-        match same_source {
-            Some((_, choices)) => choices.push(choice),
-            None => self.references.push((reference, vec![choice])),
+        for (source, own_choices) in &mut self.references {
+            // An entry that uses `options.choice` stays apart. A choice of its own would replace
+            // that one.
+            let uses_default_choice = own_choices.is_empty();
+            if *source == reference && !uses_default_choice {
+                own_choices.push(choice);
+                return;
+            }
         }
+        self.references.push((reference, vec![choice]));
     }
 
     /// Names the origin of a rock for which the cluster has recorded none.

@@ -1,6 +1,7 @@
 //! Turns the progress of an operation into plain lines, for output that is not a terminal.
 //!
-//! Each step gets a line when it ends. [`super::waits`] decides which reasons to wait get one.
+//! Each step gets a line when it ends, and a reason to wait may get one before that. To avoid
+//! repeated lines, a [`WaitThrottle`] remembers the step, reason and node of each printed wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table};
 
-/// Stands in for a node's name in the throttle, so that the traffic table is printed once per step.
+/// The throttle tracks the traffic table like a wait on a node of this name. It is never printed.
 const TRAFFIC_TABLE_KEY: &str = "its evidence";
 
 #[derive(Debug)]
@@ -33,6 +34,15 @@ impl Lines {
 
     /// The lines that are due since the last call.
     pub fn take_new_lines(&mut self, view: &OperationView) -> Vec<String> {
+        let mut lines = self.take_ended_steps(view);
+        // The number of ended steps identifies the running one.
+        let step_key = self.printed_steps.len().to_string();
+        lines.extend(self.take_waits(view, &step_key));
+        lines.extend(take_traffic_table(view, &step_key, &mut self.waits));
+        lines
+    }
+
+    fn take_ended_steps(&mut self, view: &OperationView) -> Vec<String> {
         let mut lines = Vec::new();
         for (index, step) in view.steps.iter().enumerate() {
             if step.finished_at.is_some() && self.printed_steps.insert(index) {
@@ -40,25 +50,22 @@ impl Lines {
                 self.waits.note_progress();
             }
         }
+        lines
+    }
 
-        // The throttle lets a reason through once for each key, so each step gets its own key.
-        // Nodes with the same reason share a line.
-        let step_key = self.printed_steps.len().to_string();
+    /// Nodes with the same reason to wait share a line.
+    fn take_waits(&mut self, view: &OperationView, step_key: &str) -> Vec<String> {
         let mut waits_by_reason = BTreeMap::<_, Vec<&WaitingOn>>::new();
         for wait in &view.waiting_on {
-            if self.waits.should_print_update(&step_key, wait) {
+            if self.waits.should_print_update(step_key, wait) {
                 waits_by_reason.entry(&wait.reason).or_default().push(wait);
             }
         }
-        for (first, others) in waits_by_reason
+        waits_by_reason
             .values()
             .filter_map(|waits| waits.split_first())
-        {
-            lines.push(describe_wait(first, others.len()));
-        }
-
-        lines.extend(take_traffic_table(view, &step_key, &mut self.waits));
-        lines
+            .map(|(first, others)| describe_wait(first, others.len()))
+            .collect()
     }
 }
 

@@ -133,23 +133,11 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         (None, None) => None,
     };
 
-    let start_conf = start.as_ref().and_then(|start| start.conf.clone());
-    let start_prefix = start.as_ref().and_then(|start| start.prefix.clone());
-    let named_conf = options.conf.clone().or(start_conf);
-    let mut location = KongLocation {
-        conf: named_conf.unwrap_or_else(locate::conf),
-        prefix: known_prefix.or(start_prefix),
-        bin,
-        nginx_conf: options.nginx_conf.clone(),
-        // No token, certificate or key for the Admin API is configured yet.
-        credentials: Credentials::new(None, None, None),
-        limit: COMMAND_TIMEOUT,
-        surroundings: Default::default(),
-    };
-
-    // A start command without `--conf` reads the default file. Without any command, that is a
-    // guess.
-    if options.conf.is_none() && start.is_none() {
+    let mut location = choose_paths(options, bin, known_prefix, start.as_ref());
+    // A start command without `--conf` proves that Kong reads the default file. Without any command
+    // or option, the default needs other evidence.
+    let is_conf_certain = options.conf.is_some() || start.is_some();
+    if !is_conf_certain {
         location.conf = guess_conf(&location, tree.is_some()).await?;
     }
     ensure_files_exist(&location)?;
@@ -162,6 +150,29 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
         conf: location.conf,
         nginx_conf: location.nginx_conf,
     })
+}
+
+/// Takes from the start command the paths that are still unknown. If that names no kong.conf
+/// either, takes Kong's default one.
+fn choose_paths(
+    options: &KongSection,
+    bin: PathBuf,
+    known_prefix: Option<PathBuf>,
+    start: Option<&StartCommand>,
+) -> KongLocation {
+    let start_conf = start.and_then(|start| start.conf.clone());
+    let start_prefix = start.and_then(|start| start.prefix.clone());
+    let named_conf = options.conf.clone().or(start_conf);
+    KongLocation {
+        conf: named_conf.unwrap_or_else(locate::conf),
+        prefix: known_prefix.or(start_prefix),
+        bin,
+        nginx_conf: options.nginx_conf.clone(),
+        // No token, certificate or key for the Admin API is configured yet.
+        credentials: Credentials::new(None, None, None),
+        limit: COMMAND_TIMEOUT,
+        surroundings: Default::default(),
+    }
 }
 
 /// The directory that Kong runs in, or would be started in.

@@ -58,19 +58,23 @@ pub fn difference(facts: &Facts) -> Difference {
     let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) else {
         return Difference::default();
     };
-    let differing = facts
+    // The doctor has *rendered* the file: it ran `kong prepare` in a temporary prefix, and compared
+    // the result with the prepared settings. That covers all keys but the two below.
+    let differing_keys = facts
         .rendered()
         .map(|rendered| rendered.differing.clone())
         .unwrap_or_default();
-    let expanded = |names: &[String]| facts.dialect.expand_bundled(names);
-    let (contradicted, added) = differing
+    let (contradicted, added) = differing_keys
         .into_iter()
         .partition(|key| conf.values.contains_key(key));
+
+    let expanded = |names: &[String]| facts.dialect.expand_bundled(names);
+    let can_read_plugins = conf.plugin_list_error.is_none();
+    // The doctor does not read vaults.
+    let can_read_lua_path = !conf.lua_path.contains("{vault://");
     Difference {
-        plugins: conf.plugin_list_error.is_none()
-            && expanded(&conf.names) != expanded(&prepared.names),
-        // The doctor does not read vaults, so it cannot compare a path that is in one.
-        lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != prepared.lua_path,
+        plugins: can_read_plugins && expanded(&conf.names) != expanded(&prepared.names),
+        lua_path: can_read_lua_path && conf.lua_path != prepared.lua_path,
         contradicted,
         added,
     }

@@ -9,7 +9,7 @@
 //! was last seen to run.
 //!
 //! A preflight may include *rehearsals*, which send the same requests through the former and the
-//! new release. A newer spec can cancel them.
+//! new release. A newer *spec*, the node's desired state from the leader, can cancel them.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ pub(super) enum PreflightEnd {
 }
 
 impl Agent {
-    /// Tests `wanted`, which changes `plugins`, and records the outcome.
+    /// Tests `wanted`, which changes `plugins`, and records the outcome. `how` says whether
+    /// `kong config parse` may be enough ([`Preflight::Parse`]), or a scratch Kong must start.
     pub(super) async fn preflight(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -196,10 +197,13 @@ fn pass_running_releases(
         return;
     }
     for (plugin, grant) in plugins {
-        let running = observed.proven.listed.get(plugin);
+        let Some(running) = observed.proven.listed.get(plugin) else {
+            continue;
+        };
+        // While a new release is only tested, the spec still enables the former one.
         let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
-        if running.is_some() && running == enabled {
-            attempts.pass(plugin, *grant, running.cloned(), Preflight::Parse);
+        if enabled == Some(running) {
+            attempts.pass(plugin, *grant, Some(running.clone()), Preflight::Parse);
         }
     }
 }

@@ -98,19 +98,21 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
     };
 
     let mut files = Files::new();
-    let result = read_entries(input.take(MAX_UNPACKED), &mut files);
-    if !files.contains_key(LOCK) {
-        return Ok(None);
-    }
-    let has_manifest = MANIFESTS.iter().any(|name| files.contains_key(*name));
-    let has_rock = files.keys().any(|name| name.ends_with(".rock"));
-    match result {
-        // A plugin's repository may have a lock too, but no manifest.
-        Ok(()) if has_manifest => Ok(Some(files)),
-        // A lock and a rock came before the error, so this is a bundle, but a damaged one.
-        Err(error) if has_rock => Err(error),
+    match read_entries(input.take(MAX_UNPACKED), &mut files) {
+        Ok(()) if is_bundle(&files) => Ok(Some(files)),
+        Err(error) if is_start_of_bundle(&files) => Err(error),
         _ => Ok(None),
     }
+}
+
+/// A plugin's repository may have a lock too, but no manifest.
+fn is_bundle(files: &Files) -> bool {
+    files.contains_key(LOCK) && MANIFESTS.iter().any(|name| files.contains_key(*name))
+}
+
+/// Whether the files that came before an error show that this is a bundle, though a damaged one.
+fn is_start_of_bundle(files: &Files) -> bool {
+    files.contains_key(LOCK) && files.keys().any(|name| name.ends_with(".rock"))
 }
 
 /// Keeps only the lock, manifests and rocks at the top of the tar. Their names have no `/`, so none

@@ -16,9 +16,9 @@ mod step;
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, KongRole};
+use kctl_shared::spec::{EntityReport, Failure, KongRole};
 use kctl_shared::time::Timestamp;
 
 use self::assignment::plan_applier;
@@ -67,7 +67,7 @@ fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
     let entity_count = match applier_report(round) {
         Some((scan, _)) => scan.entities.len(),
         // Without a scan, it is only known that there is at least one.
-        None if is_found_while_queued(round, step) => 1,
+        None if is_deadlocked_by_entity(round, step) => 1,
         None => 0,
     };
     if entity_count == 0 {
@@ -95,23 +95,24 @@ fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
 ///
 /// Waiting for a scan could deadlock. If one command started both operations, they share a reload.
 /// The entity blocks that reload, so the other operation would never free the applier.
-fn is_found_while_queued(round: &PlanningRound<'_>, step: &Step) -> bool {
+fn is_deadlocked_by_entity(round: &PlanningRound<'_>, step: &Step) -> bool {
     if find_operation_ahead(round).is_none() {
         return false;
     }
     let plugin = &round.operation.plugin;
     step.nodes
         .iter()
-        .filter_map(|(node, entry)| {
-            round
-                .fleet
-                .answer(node, plugin, entry.grant?)?
-                .waiting
-                .as_ref()
-        })
-        .filter(|obstacle| obstacle.code == Code::IN_USE_NOT_ENABLED)
-        .filter_map(|obstacle| obstacle.facts.as_ref())
-        .any(|facts| facts.plugins.contains(&plugin.to_string()))
+        .filter_map(|(node, entry)| round.fleet.answer(node, plugin, entry.grant?))
+        .filter_map(|status| status.waiting.as_ref())
+        .any(|obstacle| is_caused_by_entity_of(plugin, obstacle))
+}
+
+/// Whether a node waits because Kong has an entity of `plugin`, which would no longer be enabled.
+fn is_caused_by_entity_of(plugin: &PluginName, obstacle: &Failure) -> bool {
+    let Some(facts) = &obstacle.facts else {
+        return false;
+    };
+    obstacle.code == Code::IN_USE_NOT_ENABLED && facts.plugins.contains(&plugin.to_string())
 }
 
 /// The other operation that this one's applier works for.

@@ -97,37 +97,36 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
 /// The release that the next undo would install, if it would install one.
 fn find_release_after_undo(history: &[Revision]) -> Option<Digest> {
     let target = find_undo_target(history)?;
-    // After "remove v1", an undo brings v1 back. After "remove v1, install v2", it returns to the
-    // state without the plugin. In both cases the target is the removal, which names v1.
-    let is_newest = history.last() == Some(target);
-    if target.is_removal() && !is_newest {
-        return None;
+    if !target.is_removal() {
+        return Some(target.release);
     }
-    Some(target.release)
+    // The revision of a removal names the removed release. Right after "remove v1", an undo brings
+    // v1 back. But after "remove v1, install v2", it only removes v2 and installs nothing.
+    let undoes_the_removal = history.last() == Some(target);
+    undoes_the_removal.then_some(target.release)
 }
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
 ///
-/// Uploads without an install have their own count, so that they displace no proven release.
+/// Releases that were never installed are counted separately, so that they displace no proven one.
 pub fn list_older<'a>(
     state: &ClusterState,
     releases: impl Iterator<Item = &'a Release>,
     keep: usize,
 ) -> Vec<&'a Release> {
-    let mut releases: Vec<&Release> = releases.collect();
-    // Group by plugin, and by whether an operation with the release has ever succeeded
-    // (`retained`). In each group, the last used release comes first.
-    releases.sort_by_cached_key(|release| {
-        (
-            &release.plugin,
-            release.retained,
-            Reverse(last_use(state, release)),
-        )
-    });
-    releases
-        .chunk_by(|one, other| one.plugin == other.plugin && one.retained == other.retained)
-        .flat_map(|of_plugin| of_plugin.iter().skip(keep).rev().copied())
-        .collect()
+    let mut groups = BTreeMap::<_, Vec<&Release>>::new();
+    for release in releases {
+        let has_ever_succeeded = release.retained;
+        let key = (&release.plugin, has_ever_succeeded);
+        groups.entry(key).or_default().push(release);
+    }
+
+    let mut older = Vec::new();
+    for mut group in groups.into_values() {
+        group.sort_by_cached_key(|release| Reverse(last_use(state, release)));
+        older.extend(group.into_iter().skip(keep).rev());
+    }
+    older
 }
 
 /// When the release was last installed or removed, else when it was uploaded.

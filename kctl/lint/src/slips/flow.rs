@@ -1,8 +1,8 @@
 //! Computes which values each expression of a [`Program`] may have. This follows the configuration
 //! and the PDK through variables, tables, calls and modules, under any name.
 //!
-//! The order of statements does not count: a variable has all values that it ever gets. A node is
-//! evaluated again whenever a slot that it has read gets a new value.
+//! The order of statements does not count: a variable has all values that it ever gets. A *node* of
+//! the syntax tree is evaluated again whenever a slot that it has read gets a new value.
 //!
 //! A *slot* holds the values of a node, or of a table's member. For example, Kong's call of
 //! `access` writes `Config("config")` to the slot of the parameter `conf`. The node `conf.redis`
@@ -73,14 +73,28 @@ struct Contents<'a> {
     is_assigned: bool,
 }
 
+impl<'a> Contents<'a> {
+    fn add(&mut self, value: Value<'a>) {
+        if self.values.contains(&value) {
+            return;
+        }
+        if self.values.len() < MAX_VALUES {
+            self.values.push(value);
+        } else if !self.values.contains(&Value::Unknown) {
+            self.values.push(Value::Unknown);
+        }
+    }
+}
+
 pub struct Flow<'a> {
     program: &'a Program<'a>,
-    /// The [`Kind::Result`] of each module's file.
+    /// By module name, the node for the value that its file returns: a [`Kind::Result`].
     modules: BTreeMap<String, NodeId>,
+    /// What the linter learned by loading the plugin, such as the fields of its schema.
     facts: &'a Facts,
     /// `kong.plugins.NAME.`
     module_prefix: &'a str,
-    /// The result of handler.lua.
+    /// The node for the value that handler.lua returns.
     handler: Option<NodeId>,
     nodes: Vec<Contents<'a>>,
     members: BTreeMap<(Value<'a>, &'a str), Contents<'a>>,
@@ -173,11 +187,7 @@ impl<'a> Flow<'a> {
         contents.is_assigned = true;
         let old_count = contents.values.len();
         for &value in values {
-            let fits = contents.values.len() < MAX_VALUES || contents.values.contains(&value);
-            let value = if fits { value } else { Value::Unknown };
-            if !contents.values.contains(&value) {
-                contents.values.push(value);
-            }
+            contents.add(value);
         }
         if contents.values.len() > old_count {
             let readers = std::mem::take(&mut contents.readers);
@@ -220,6 +230,7 @@ impl<'a> Flow<'a> {
                 ]
                 .concat()
             }),
+            // `left or right`
             Kind::Either(left, right) => [left, right]
                 .map(|side| self.read(Slot::Node(side)))
                 .concat(),

@@ -56,7 +56,7 @@ enum ListSource {
 #[derive(Debug, Default)]
 struct PinnedOrigin {
     namespace: Option<String>,
-    /// `None` if the command line names the servers.
+    /// `None` allows any server of the list, as when the command line names the servers.
     server: Option<Server>,
 }
 
@@ -151,11 +151,10 @@ impl Servers {
         Ok(())
     }
 
-    /// Lets this rock come from any server of the list. The empty pin restricts nothing, and a
-    /// later [`Self::pin_to_origin`] does not replace it.
+    /// Lets this rock come from any server of the list, even after a later [`Self::pin_to_origin`].
     pub fn ignore_origin(&mut self, name: &str) {
-        self.origins
-            .insert(name.to_owned(), PinnedOrigin::default());
+        let any_origin = PinnedOrigin::default();
+        self.origins.insert(name.to_owned(), any_origin);
     }
 
     pub fn forget_origins(&mut self) {
@@ -163,7 +162,8 @@ impl Servers {
     }
 
     /// Prepares the upgrade of an installed release: pins the plugin's rock and its libraries to
-    /// their origins. Their servers also join the list, to supply new dependencies.
+    /// their origins. Their servers also join the list, to supply new dependencies: first the
+    /// private ones, then the public one.
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
@@ -172,22 +172,7 @@ impl Servers {
         plugin_origin: &RockOrigin,
         libraries: &[RockOrigin],
     ) -> Result<(), Fault> {
-        // Drop the default server. It returns below if a part of the release came from it.
-        let mut list = if self.is_chosen_by_user() {
-            self.list.clone()
-        } else {
-            Vec::new()
-        };
-
-        // If the plugin came from a private server, ask that server before the public one.
-        let plugin_server = server_of(plugin_origin)?;
-        let is_before_public = list
-            .iter()
-            .take_while(|server| !server.is_public())
-            .any(|server| *server == plugin_server);
-        if !plugin_server.is_public() && !is_before_public {
-            list.insert(0, plugin_server);
-        }
+        let preferred = self.list_preferred_servers(server_of(plugin_origin)?);
 
         let mut origin_servers = Vec::new();
         for origin in std::iter::once(plugin_origin).chain(libraries) {
@@ -196,8 +181,30 @@ impl Servers {
         }
         let (public, private): (Vec<_>, Vec<_>) =
             origin_servers.into_iter().partition(Server::is_public);
-        self.replace([list, private, public].concat());
+        self.replace([preferred, private, public].concat());
         Ok(())
+    }
+
+    /// The servers that the user chose. If the plugin came from a private server, this makes sure
+    /// that it is among them, and is asked before the public one.
+    fn list_preferred_servers(&self, plugin_server: Server) -> Vec<Server> {
+        let mut list = if self.is_chosen_by_user() {
+            self.list.clone()
+        } else {
+            Vec::new()
+        };
+        if plugin_server.is_public() {
+            return list;
+        }
+
+        let is_before_public = list
+            .iter()
+            .take_while(|server| !server.is_public())
+            .any(|server| *server == plugin_server);
+        if !is_before_public {
+            list.insert(0, plugin_server);
+        }
+        list
     }
 }
 

@@ -67,12 +67,7 @@ pub struct DiffOutput {
 impl DiffOutput {
     /// `files` is `None` for a command without files, such as `kctl config set`.
     pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
-        let masked_values = match files {
-            Some(files) if files.show_env_values => EnvValues::default(),
-            Some(files) => files.env_values.clone(),
-            // Even without files, this masks the values of the `DECK_` variables.
-            None => EnvValues::new([]),
-        };
+        let masked_values = choose_masked_values(files);
         masked_values.mask(&mut comparison);
 
         let mut problems: Vec<_> = comparison
@@ -154,19 +149,30 @@ impl DiffOutput {
     }
 }
 
+/// Values from the environment may be secrets, so the output hides them unless the user asks.
+fn choose_masked_values(files: Option<&Files>) -> EnvValues {
+    let Some(files) = files else {
+        // Besides the values that files use, `new` collects those of all `DECK_` variables.
+        let used_in_files = [];
+        return EnvValues::new(used_in_files);
+    };
+    if files.show_env_values {
+        // This is empty, and masks nothing.
+        return EnvValues::default();
+    }
+    files.env_values.clone()
+}
+
 impl ProblemOutput {
     /// Adds the file and line to a problem. The leader names configurations only by their index in
     /// the request: `index` has the problem, and `other` is a second one that is involved.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
         let code = Code::parse(&problem.code);
-        let mut awaits_deck = false;
-        let mut place = None;
-        if let (Some(files), Some(index)) = (files, problem.index) {
-            // The configuration refers to a route, say, that is in the files but not yet in Kong.
-            awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
-                && files.defines_target_of(index, &problem.path);
-            place = files.find_position(index, &problem.path);
-        }
+        let entry = files.zip(problem.index);
+        // The configuration refers to a route, say, that is in the files but not yet in Kong.
+        let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
+            && entry.is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
+        let place = entry.and_then(|(files, index)| files.find_position(index, &problem.path));
         let place = place.unwrap_or(FilePosition {
             path: problem.path,
             ..FilePosition::default()

@@ -8,7 +8,7 @@
 //!    entries.
 //! 2. The new text is posted to Kong.
 //! 3. The file is saved, if Kong has accepted the text.
-//! 4. The agent waits until Kong's workers use it.
+//! 4. The agent waits until Kong's workers have *rebuilt* their state from it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,7 @@ impl Kong {
         Some(names)
     }
 
-    fn read_declared_names(&self, prepared: &KongEnv) -> Names {
+    fn read_declared_names(&self, prepared: &KongEnv) -> Result<BTreeSet<String>, Failure> {
         let Some((text, place)) = self.read_declared_text(prepared)? else {
             return Ok(BTreeSet::new());
         };
@@ -210,6 +210,7 @@ impl Configurations for Kong {
             return api.configuration_digest().await;
         }
         let mut hasher = DefaultHasher::new();
+        // If Kong can tell which configuration it has loaded, that saves reading all entities.
         match self.read_loaded_version(&api).await? {
             Some(version) => version.hash(&mut hasher),
             None => api.configuration_digest().await?.hash(&mut hasher),
@@ -245,6 +246,7 @@ impl Configurations for Kong {
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _change_guard = self.changes.lock().await;
+        // A worker rebuilds only if it gets the event of the load, so all must be connected.
         self.wait_for_event_broker().await;
         // Remember which entries of the file are kctl's.
         self.record_managed_entries(
@@ -273,7 +275,7 @@ impl Configurations for Kong {
         if !rejections.is_empty() {
             return Ok(rejections);
         }
-        // Keep the cached answer to `GET /` valid for the new text.
+        // The agent caches the Admin API's root (`GET /`) for the loaded text. Keep it valid.
         self.carry_root_over(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;

@@ -56,15 +56,13 @@ pub(super) fn extract_plugin(
         reject_elf_files(&files)?;
     }
 
-    // Only the directory around a `kong/plugins` is a Lua root, where `require` finds more modules.
-    let base_prefix = search::join(&base_dir, "");
-    let root = (chosen.layout == Layout::KongPlugins).then_some(base_prefix.as_str());
+    let lua_root = find_lua_root(chosen, &base_dir);
     let source = extra_modules::Source {
         tree: &tree,
         plugin: &plugin,
         list: &list,
         files: &files,
-        root,
+        root: lua_root.as_deref(),
         plugins_dir: search::parent(&chosen.folder),
     };
     let modules = extra_modules::find(&source, search, rockspec.as_ref());
@@ -88,6 +86,12 @@ pub(super) fn extract_plugin(
         is_bare,
         version,
     })
+}
+
+/// The directory in which `require` finds more modules, as a prefix of paths: `lib/` for a plugin
+/// in `lib/kong/plugins/NAME`. Plugins in other layouts have none.
+fn find_lua_root(chosen: &Candidate, base_dir: &str) -> Option<String> {
+    (chosen.layout == Layout::KongPlugins).then(|| search::join(base_dir, ""))
 }
 
 /// Checks the content, because a native library can hide under any file name.
@@ -139,7 +143,10 @@ fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     for (installed_path, path) in list {
         let bytes = match index_by_path.get(path) {
             // The file has already left the tree, so copy it from its first occurrence.
-            Some(&index) => files[index].1.clone(),
+            Some(&index) => {
+                let (_, bytes) = &files[index];
+                bytes.clone()
+            }
             None => take_file(tree, path)?,
         };
         index_by_path.entry(path).or_insert(files.len());

@@ -23,7 +23,7 @@ use crate::progress::show_warnings;
 
 pub(super) async fn execute(
     ctx: &CommandContext,
-    mut files: Files,
+    files: Files,
     mut changes: PluginChanges,
     plan: Plan,
     args: &ApplyArgs,
@@ -37,24 +37,9 @@ pub(super) async fn execute(
     ensure_can_finish(&changes, &plan, &args.flow)?;
     show_and_confirm(report, &args.flow)?;
 
-    // A release that rejects Kong's present values needs the new ones before its install.
-    if let Some(first_values) = &plan.first_values {
-        write_configs(ctx, first_values, &changes.options.flow, args, None).await?;
-    }
+    write_configs_before_installs(ctx, &changes, &plan, args).await?;
     install_releases(ctx, &mut changes).await?;
-
-    // Tell the report on the configurations that this command also changes plugins.
-    files.is_one_step = true;
-    if !changes.installs.is_empty() {
-        files.failure_note = ONLY_INSTALLED;
-    }
-    if !has_only_plugins(&files) {
-        write_planned_configs(ctx, files, &changes.removals, &plan, args).await?;
-    } else if changes.is_empty() || !ctx.printer.is_table() {
-        // Scripts always get a report on the configurations. People get an empty one only if no
-        // other step prints a result.
-        print_no_changes(ctx, &files)?;
-    }
+    write_configs_after_installs(ctx, files, &changes, &plan, args).await?;
     remove_plugins(ctx, &changes, args).await
 }
 
@@ -92,6 +77,20 @@ fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     Ok(())
 }
 
+/// A release that rejects Kong's present values needs the new ones before its install.
+async fn write_configs_before_installs(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    plan: &Plan,
+    args: &ApplyArgs,
+) -> Outcome {
+    let Some(files) = &plan.first_values else {
+        return Ok(());
+    };
+    let expected_kong_state = None;
+    write_configs(ctx, files, &changes.options.flow, args, expected_kong_state).await
+}
+
 /// Also saves the file of `--lock`, which records the chosen rocks.
 async fn install_releases(ctx: &CommandContext, changes: &mut PluginChanges) -> Outcome {
     let mut lock = changes.lock.take();
@@ -102,6 +101,32 @@ async fn install_releases(ctx: &CommandContext, changes: &mut PluginChanges) -> 
     // Without an install, nothing has saved the lock yet.
     if let Some(lock) = lock {
         lock.save()?;
+    }
+    Ok(())
+}
+
+async fn write_configs_after_installs(
+    ctx: &CommandContext,
+    mut files: Files,
+    changes: &PluginChanges,
+    plan: &Plan,
+    args: &ApplyArgs,
+) -> Outcome {
+    // These two fields only choose the words of the report. It covers one step of several, and
+    // after an install, a failure must not say "nothing was changed".
+    files.is_one_step = true;
+    if !changes.installs.is_empty() {
+        files.failure_note = ONLY_INSTALLED;
+    }
+
+    let has_configs = !has_only_plugins(&files);
+    if has_configs {
+        return write_planned_configs(ctx, files, &changes.removals, plan, args).await;
+    }
+    // Scripts always get a report on the configurations. People get an empty one only if no other
+    // step prints a result.
+    if changes.is_empty() || !ctx.printer.is_table() {
+        print_no_changes(ctx, &files)?;
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Reads the schemas of releases that Kong does not have yet, and checks values against them.
 //!
 //! A release must accept two sets of values. It is loaded with those that Kong has now, which it
-//! *inherits*. It gets those of the files afterwards.
+//! *inherits*. It gets those of the files of `kctl apply` afterwards. An install with
+//! `values_first` has the files' values written before it, because it would reject Kong's.
 //!
 //! A plugin is *deferred* if the linter cannot load its schema. Kong then checks its values after
 //! the install.
@@ -122,10 +123,8 @@ impl Schemas {
             .collect()
     }
 
-    /// Checks both sets of values for each install.
-    ///
-    /// A release *drops* the inherited values that it has no field for. This also lists those in
-    /// `installs`, and permits the drop in `options`. An unwanted drop is among the findings.
+    /// Checks both sets of values for each install. Also records in `installs` and `options` which
+    /// values get lost.
     pub fn validate(
         &self,
         ctx: &CommandContext,
@@ -146,14 +145,7 @@ impl Schemas {
                 .collect();
             findings.check_requested(schema, request, install)?;
             findings.check_inherited(ctx, schema, &inherited, install, options)?;
-
-            install.dropped = inherited
-                .iter()
-                .flat_map(|config| list_dropped(config))
-                .collect();
-            if !install.dropped.is_empty() || install.values_first {
-                options.drop_values.insert(install.plugin.clone());
-            }
+            record_dropped_values(&inherited, install, options);
         }
         Ok(findings)
     }
@@ -170,7 +162,7 @@ impl Schemas {
             ));
             let is_upgrade = installs
                 .iter()
-                .any(|install| install.plugin == *plugin && !install.from.is_empty());
+                .any(|install| install.plugin == *plugin && has_former_version(install));
             if request.prune && is_upgrade {
                 findings.warnings.push(format!(
                     "the configurations of {plugin} that --prune deletes are not listed"
@@ -178,6 +170,10 @@ impl Schemas {
             }
         }
     }
+}
+
+fn has_former_version(install: &Install) -> bool {
+    !install.from.is_empty()
 }
 
 /// Whether the new release will be loaded with this configuration as Kong has it now.
@@ -200,6 +196,24 @@ fn keeps_schema_files(install: &Install, reading: &SchemaReading) -> bool {
     // An empty list proves nothing: for example, a first install lists no changed files.
     let is_change_known = !files.is_empty() && !install.files.is_empty();
     is_change_known && install.files.iter().all(|file| !files.contains(&file.path))
+}
+
+/// A release *drops* the inherited values that it has no field for. Lists them for the report, and
+/// permits the install to drop them. [`Findings`] has reported any drop that the user did not want.
+fn record_dropped_values(
+    inherited: &[&InheritedConfig],
+    install: &mut Install,
+    options: &mut InstallOptions,
+) {
+    install.dropped = inherited
+        .iter()
+        .flat_map(|config| list_dropped(config))
+        .collect();
+    // `inherited` lacks the configurations that are replaced before the install.
+    let may_drop_unlisted_values = install.values_first;
+    if !install.dropped.is_empty() || may_drop_unlisted_values {
+        options.drop_values.insert(install.plugin.clone());
+    }
 }
 
 fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {

@@ -1,12 +1,12 @@
 //! Decides whether more requests are coming on the routes of a change, and are worth the wait.
 //!
-//! A route's past *promises* requests if they came steadily up to the change. A watch waits only
-//! for promised requests, so idle routes never delay it.
+//! After a change, a rollout *watches* the traffic: that of a whole node for up to [`WATCH_MS`],
+//! and that of single routes for the longer [`ROUTE_WATCH_MS`]. A route's past *promises* requests
+//! if they came steadily up to the change. A watch waits only for those, never for an idle route.
 //!
-//! A *watch* is the time for which a change waits for traffic. A *span* is a run of a route's
-//! answers that the agent has summed up, with the times of the first and the last. A series is a
-//! list of spans. A *denial* is a 401 or 403. With a buffered access log, the *statuses* of
-//! requests arrive later than their number.
+//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
+//! and the last. A series is a list of spans. A *denial* is a 401 or 403. With a buffered access
+//! log, the *statuses* of requests arrive later than their number.
 
 use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts, Series, Span};
 use kctl_shared::time::Timestamp;
@@ -34,7 +34,7 @@ pub struct RouteWatch<'a> {
     /// A brief watch waits only for statuses that are on their way.
     pub length: WatchLength,
     pub changed_at: Timestamp,
-    /// Since when all requests meet the change.
+    /// Since when the changed Kong answers all requests.
     pub served_at: Timestamp,
     pub watched_ms: u64,
     pub now: Timestamp,
@@ -55,8 +55,9 @@ impl RouteWatch<'_> {
         if node.report.busy {
             return true;
         }
-        let since = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
-        let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > since);
+        // An answer is recent if it came after the change, and within the last `WATCH_MS`.
+        let cutoff = node.node_time(self.changed_at.max(self.now.minus_ms(WATCH_MS)));
+        let has_recent_answer = node.all.spans.last().is_some_and(|span| span.last > cutoff);
         let now = node.node_time(self.now);
         has_recent_answer && count_promised(&node.all.spans, now, ROUTE_WATCH_MS) > 0
     }
@@ -92,7 +93,7 @@ impl RouteWatch<'_> {
 
     fn lacks_requests_in_total(self) -> bool {
         let watched = self.node.watched;
-        // Together, the routes get the watch of a whole node.
+        // Until `WATCH_MS`, all routes together need as many requests as a whole node does.
         if self.watched_ms < WATCH_MS
             && self.lacks_requests(&watched.total, WATCH_REQUESTS, WATCH_MS)
         {
@@ -122,8 +123,8 @@ impl RouteWatch<'_> {
             .iter()
             .filter(|span| changed_at.since(span.last) < ROUTE_WATCH_MS);
         let before: RouteCounts = recent.map(|span| span.counts).sum();
-        let since = series.since(self.node.node_time(self.served_at));
-        if since.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
+        let after = series.since(self.node.node_time(self.served_at));
+        if after.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
             return false;
         }
         // For example, if one request in ten was denied, 40 requests should include 4 denials.
@@ -182,18 +183,18 @@ impl Rhythm {
             start: last_request_at,
             ..Self::default()
         };
-        // Begin late enough that the newest span counts as a burst.
-        let mut next_burst_at = last_request_at.plus_ms(BURST_MS);
+        // Begin with an imaginary burst after the last request, so that the newest span counts.
+        let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
             let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
             if has_enough || end.since(span.last) >= PROMISING_MS {
                 break;
             }
             rhythm.add_earlier_span(span);
-            let is_separate_burst = next_burst_at.since(span.first) >= BURST_MS;
+            let is_separate_burst = later_burst_at.since(span.first) >= BURST_MS;
             if is_separate_burst {
                 rhythm.bursts += count_bursts(span);
-                next_burst_at = span.first;
+                later_burst_at = span.first;
             }
         }
         rhythm

@@ -87,8 +87,8 @@ impl<'a> Sources<'a> {
     pub fn needed_files(&self) -> BTreeSet<&'a str> {
         let plugin_dir = self.module_prefix().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
-            let is_unavoidable = !require.optional && !require.conditional;
-            is_unavoidable && (file.starts_with(&plugin_dir) || !require.deferred)
+            let is_own_file = file.starts_with(&plugin_dir);
+            is_unavoidable(require) && (is_own_file || !require.deferred)
         });
         // Only a Kong with a database loads migrations.
         needed.retain(|file| !file.starts_with(&format!("{plugin_dir}migrations")));
@@ -100,7 +100,7 @@ impl<'a> Sources<'a> {
         let mut pairs = BTreeSet::new();
         for (file, scan) in &self.scans {
             for require in &scan.requires {
-                let always_runs = !(require.optional || require.conditional || require.deferred);
+                let always_runs = is_unavoidable(require) && !require.deferred;
                 if always_runs && let Some(module) = &require.module {
                     pairs.insert(((*file).to_owned(), module.clone()));
                 }
@@ -169,7 +169,8 @@ impl<'a> Sources<'a> {
             findings.extend(check_risky_functions(file, scan));
         }
 
-        // Modules that this version of Kong lacks, and those that the plugin would shadow.
+        // A module of Kong is *gone* if this version lacks it. A module of the plugin is *taken* if
+        // Kong has one with the same name.
         findings.extend(self.find_gone_modules(&reachable, has_run));
         findings.extend(self.find_taken_modules());
         findings
@@ -181,22 +182,29 @@ impl<'a> Sources<'a> {
         scan: &Scan,
         kong_includes: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        scan.requires
-            .iter()
-            .filter_map(|require| {
-                let (rule, message) = match &require.module {
-                    None => (
-                        Code::DYNAMIC_REQUIRE,
-                        "the required module is only known at run time".to_owned(),
-                    ),
-                    // `find_gone_modules` reports the modules that this version of Kong lacks.
-                    Some(module) if self.is_gone(module) => return None,
-                    Some(module) if self.is_defined_in_code(module) => return None,
-                    Some(module) => self.check_module(module, require.optional, kong_includes)?,
-                };
-                Some(RawFinding::of_require(rule, file, require, message))
-            })
-            .collect()
+        let mut findings = Vec::new();
+        for require in &scan.requires {
+            if let Some((rule, message)) = self.check_require(require, kong_includes) {
+                findings.push(RawFinding::of_require(rule, file, require, message));
+            }
+        }
+        findings
+    }
+
+    fn check_require(
+        &self,
+        require: &Require,
+        kong_includes: &dyn Fn(&str) -> bool,
+    ) -> Option<(Code, String)> {
+        let Some(module) = &require.module else {
+            let message = "the required module is only known at run time".to_owned();
+            return Some((Code::DYNAMIC_REQUIRE, message));
+        };
+        // Gone modules are left to `find_gone_modules`.
+        if self.is_gone(module) || self.is_defined_in_code(module) {
+            return None;
+        }
+        self.check_module(module, require.optional, kong_includes)
     }
 
     /// Finds shared dictionaries that neither Kong creates nor the plugin declares.
@@ -282,6 +290,11 @@ impl<'a> Sources<'a> {
         let message = format!("{module} is a part of the plugin {plugin}");
         Some((Code::OTHER_PLUGIN, message))
     }
+}
+
+/// Whether neither a `pcall` nor a branch guards the `require`.
+fn is_unavoidable(require: &Require) -> bool {
+    !require.optional && !require.conditional
 }
 
 fn check_third_party_module(

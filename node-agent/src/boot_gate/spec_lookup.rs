@@ -232,15 +232,15 @@ async fn register(
     ledger: &mut Ledger,
     status: NodeStatus,
 ) -> SpecLookup {
-    let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
-    let joined = match tokio::time::timeout(wait, opening).await {
-        Ok(outcome) => outcome.map_err(NoSpecReason::CannotAsk),
-        Err(_elapsed) => Err(NoSpecReason::Silence(wait)),
+    let (certificates, join_failure) = match join_cluster(config, &ledger.record().nonce, wait).await {
+        Ok(certificates) => (Ok(certificates), None),
+        Err(join_failure) => {
+            // Go on without a certificate, because Kong must be able to start without the control
+            // plane.
+            let empty = Certificates::from_material(config.node.clone(), Material::default());
+            (empty, Some(join_failure))
+        }
     };
-    let join_failure = joined.as_ref().err().cloned();
-    // Go on without a certificate, because Kong must be able to start without the control plane.
-    let certificates =
-        joined.or_else(|_| Certificates::from_material(config.node.clone(), Material::default()));
 
     let mut sources = Vec::new();
     let outcome = match certificates {
@@ -257,6 +257,19 @@ async fn register(
     SpecLookup {
         no_spec_reason,
         sources,
+    }
+}
+
+/// Loads the node's certificate. A new node first gets one from the control plane.
+async fn join_cluster(
+    config: &Config,
+    nonce: &str,
+    wait: Duration,
+) -> Result<Certificates, NoSpecReason> {
+    let opening = Certificates::open(config, nonce, Arc::new(Tcp));
+    match tokio::time::timeout(wait, opening).await {
+        Ok(outcome) => outcome.map_err(NoSpecReason::CannotAsk),
+        Err(_elapsed) => Err(NoSpecReason::Silence(wait)),
     }
 }
 

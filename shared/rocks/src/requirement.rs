@@ -11,8 +11,11 @@ pub struct Requirement {
     /// The user of `user/name`, in lower case. Without one, any user's rock of the name satisfies
     /// the requirement.
     pub namespace: Option<String>,
-    constraints: Vec<(Operator, RockVersion)>,
+    constraints: Vec<Constraint>,
 }
+
+/// Such as `>= 0.11`.
+type Constraint = (Operator, RockVersion);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operator {
@@ -55,8 +58,10 @@ pub fn is_full_name(text: &str) -> bool {
 
 /// Splits `USER/NAME` into namespace and name.
 pub fn split_name(text: &str) -> (Option<&str>, &str) {
-    let parts = text.split_once('/').filter(|(user, _)| is_name(user));
-    parts.map_or((None, text), |(user, name)| (Some(user), name))
+    match text.split_once('/') {
+        Some((user, name)) if is_name(user) => (Some(user), name),
+        _ => (None, text),
+    }
 }
 
 /// `USER/NAME`, or `NAME` without a namespace.
@@ -71,6 +76,16 @@ fn is_name_char(c: char) -> bool {
 /// Splits the text after its leading characters of one class.
 fn split_while(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !class(c)).unwrap_or(text.len()))
+}
+
+/// Parses the constraint at the start of `text`, and returns it with the text after it.
+fn split_constraint(text: &str) -> Option<(Constraint, &str)> {
+    // A leading `@` forbids the upgrade of an installed rock. kctl upgrades none, so it ignores that.
+    let text = text.strip_prefix('@').unwrap_or(text);
+    let (sign, after_sign) = split_while(text, |c| "<>=~!".contains(c));
+    let (version, remainder) = split_while(after_sign.trim_start(), is_name_char);
+    let (_, operator) = OPERATORS.iter().find(|(spelling, _)| *spelling == sign)?;
+    Some(((*operator, RockVersion::parse(version)?), remainder))
 }
 
 impl Requirement {
@@ -102,16 +117,9 @@ impl Requirement {
 
         let mut rest = rest.trim_start();
         while !rest.is_empty() {
-            // `@` forbids an upgrade of an installed rock, which kctl never does.
-            let (sign, after) = split_while(rest.strip_prefix('@').unwrap_or(rest), |c| {
-                "<>=~!".contains(c)
-            });
-            let (version, after) = split_while(after.trim_start(), is_name_char);
-            let (_, operator) = OPERATORS.iter().find(|(known, _)| *known == sign)?;
-            requirement
-                .constraints
-                .push((*operator, RockVersion::parse(version)?));
-            rest = after.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
+            let (constraint, remainder) = split_constraint(rest)?;
+            requirement.constraints.push(constraint);
+            rest = remainder.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
         }
         Some(requirement)
     }

@@ -1,15 +1,22 @@
-//! Reads facts from the sentences of agents and members before 0.4.0, which have no fields for
-//! them.
+//! Extracts *facts*, such as the names of plugins, from messages that were written for people.
 //!
-//! Those releases can no longer change, so do not adapt these parsers when a message is reworded.
-//! They also serve current agents, which send no facts with a failure that quotes Kong or that they
-//! read back from their state file.
+//! Since 0.4.0, agents and members send such facts in fields beside the message. The fields are
+//! missing in two cases:
+//!
+//! - The sender is older. Its wording is fixed, so keep these parsers when a message is reworded.
+//! - A current agent reports a failure that quotes Kong, or that it has read from its state file.
 
 use crate::codes::Code;
 use crate::operation::StepKind;
 use crate::proto::v1::{OperationView, ProblemFacts};
 
-/// Parses the message of a node's problem that came without facts.
+/// Parses the message of a node's problem that came without facts. Examples:
+///
+/// ```text
+/// 5xx rose; to undo the change: kctl config undo
+/// a, b is in use but not enabled in kong.conf: …
+/// Kong 3.9.1 has replaced the running 3.4.2 on the disk, …
+/// ```
 pub(super) fn parse_facts(code: &Code, message: &str) -> ProblemFacts {
     let mut facts = ProblemFacts::default();
     if let Some((symptom, command)) = message.split_once("; to undo the change: ") {

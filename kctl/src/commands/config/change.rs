@@ -18,25 +18,23 @@ use crate::progress::show_warnings;
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
 ///
-/// A fingerprint identifies the state of Kong that was compared. The argument is that of a saved
-/// plan; if Kong has another by now, nothing is applied.
+/// A fingerprint identifies the state of Kong that was compared. If Kong's differs from
+/// `saved_plan_fingerprint` by now, nothing is applied.
 pub async fn confirm_and_apply(
     ctx: &CommandContext,
     request: ConfigsRequest,
     files: Option<&Files>,
     flow: &FlowArgs,
     watch: WatchArgs,
-    fingerprint: Option<String>,
+    saved_plan_fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = choose_request_id(&flow.request_id)?;
     // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
     // compares by itself, and merges the request with what changes in the meantime.
-    let is_reviewed = !flow.yes || flow.dry_run || fingerprint.is_some();
-    // Stays empty without a review, which turns the leader's check off.
-    let mut approved_fingerprint = String::new();
-    if is_reviewed {
+    let wants_preview = !flow.yes || flow.dry_run;
+    let approved_fingerprint = if wants_preview || saved_plan_fingerprint.is_some() {
         let comparison = compare_for_change(ctx, &request, watch).await?;
-        if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
+        if saved_plan_fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
             return Err(outdated("Kong or its configurations").into());
         }
         let report = DiffOutput::new(comparison, files);
@@ -47,8 +45,11 @@ pub async fn confirm_and_apply(
         if !report.changes.is_empty() {
             confirm(&report, flow)?;
         }
-        approved_fingerprint = report.fingerprint;
-    }
+        report.fingerprint
+    } else {
+        // An empty fingerprint turns the leader's check off.
+        String::new()
+    };
 
     let apply = ApplyConfigsRequest {
         configs: Some(request.clone()),
@@ -78,7 +79,8 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     confirmation::ensure_terminal("changing plugin configurations")?;
     eprint!("{}", report.render());
     let word_in_prompt = "yes";
-    confirmation::require_typed_word(word_in_prompt, "yes")
+    let expected_answer = "yes";
+    confirmation::require_typed_word(word_in_prompt, expected_answer)
 }
 
 /// Like [`compare`], but without warnings about a check that is turned off.

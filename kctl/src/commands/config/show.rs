@@ -186,8 +186,8 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     }
 
     if !ctx.printer.is_table() {
-        let unused_table = Vec::new;
-        return print(ctx, &views, unused_table);
+        // Formats such as JSON never render the table, so an empty one will do.
+        return print(ctx, &views, Table::new);
     }
     if args.effective {
         return ctx
@@ -254,20 +254,30 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     }
     let mut text = to_deck_file(&views);
     if args.with_plugins {
-        let installed = group_plugins(ctx, group_name(&args.group.group)).await?;
-        let requirements = installed.into_iter().map(|plugin| deck::PluginRequirement {
-            name: plugin.name,
-            version: Some(plugin.version),
-            source: plugin.origin.map(|origin| origin.rock),
-            place: deck::FilePosition::default(),
-        });
-        text += &deck::write_requirements(&Vec::from_iter(requirements));
+        text += &describe_installed_plugins(ctx, &args.group.group).await?;
     }
+    print_deck_file(ctx, &text)
+}
+
+/// The section of a decK file that asks for the group's plugins in their installed versions.
+async fn describe_installed_plugins(ctx: &CommandContext, group: &str) -> Outcome<String> {
+    let installed = group_plugins(ctx, group_name(group)).await?;
+    let requirements = installed.into_iter().map(|plugin| deck::PluginRequirement {
+        name: plugin.name,
+        version: Some(plugin.version),
+        source: plugin.origin.map(|origin| origin.rock),
+        place: deck::FilePosition::default(),
+    });
+    Ok(deck::write_requirements(&Vec::from_iter(requirements)))
+}
+
+/// Prints the YAML unchanged in the default format, `table`, and converts it for any other.
+fn print_deck_file(ctx: &CommandContext, yaml: &str) -> Outcome {
     if ctx.printer.is_table() {
-        return ctx.printer.print_text(&text);
+        return ctx.printer.print_text(yaml);
     }
     let file: Value =
-        serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    let unused_text = String::new;
-    ctx.printer.print_value(&file, "config", unused_text)
+        serde_norway::from_str(yaml).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let no_text_for_tables = String::new;
+    ctx.printer.print_value(&file, "config", no_text_for_tables)
 }

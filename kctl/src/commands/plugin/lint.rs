@@ -97,18 +97,17 @@ impl SourceLinter<'_> {
     /// Lints every plugin of the source. An error in packing becomes a finding.
     fn lint_all(&self) -> Outcome<Vec<LintedPlugin>> {
         let choice = &self.source.options.choice;
+        let is_renamed = choice.instance.is_some();
         let plugin = match pack(self.source, &self.options) {
             Ok(loaded) => self.lint_package(loaded)?,
             // `--as` renames a single plugin, so with it several plugins stay an error.
-            Err(fault) if fault.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
+            Err(fault) if fault.code == Code::MULTIPLE_PLUGINS && !is_renamed => {
                 let names = self.source.list_plugins(&self.options)?;
                 return names.iter().map(|name| self.lint_by_name(name)).collect();
             }
             // An unreadable source says nothing about a plugin, so it is no finding.
             Err(fault) if fault.code == Code::SOURCE_UNREADABLE => return Err(fault.into()),
-            Err(fault) => {
-                self.report_pack_error(&fault, choice.name.as_deref().unwrap_or_default())?
-            }
+            Err(fault) => self.report_pack_error(&fault, choice.name.as_deref())?,
         };
         Ok(vec![plugin])
     }
@@ -123,7 +122,7 @@ impl SourceLinter<'_> {
         });
         match result {
             Ok(loaded) => self.lint_package(loaded),
-            Err(fault) => self.report_pack_error(&fault, name),
+            Err(fault) => self.report_pack_error(&fault, Some(name)),
         }
     }
 
@@ -141,22 +140,25 @@ impl SourceLinter<'_> {
         })
     }
 
-    /// Turns an error in packing into a report. `name` is empty if the plugin's name is unknown.
-    fn report_pack_error(&self, fault: &Fault, name: &str) -> Outcome<LintedPlugin> {
-        // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
-        let without_rockspec = LoadOptions {
-            name: PluginName::parse(name)
-                .ok()
-                .or_else(|| self.options.name.clone()),
-            ignore_rockspec: true,
-            ..self.options.clone()
-        };
-        let report = match pack(self.source, &without_rockspec) {
+    /// Packs the plugin `name`, or the one that the options select if `name` is absent or invalid.
+    fn pack_without_rockspec(&self, name: Option<&str>) -> Result<LoadedPackage, Fault> {
+        let mut options = self.options.clone();
+        options.ignore_rockspec = true;
+        if let Some(Ok(name)) = name.map(PluginName::parse) {
+            options.name = Some(name);
+        }
+        pack(self.source, &options)
+    }
+
+    /// Turns an error in packing into a report. `name` is the plugin's name, if it is known.
+    fn report_pack_error(&self, fault: &Fault, name: Option<&str>) -> Outcome<LintedPlugin> {
+        let report = match self.pack_without_rockspec(name) {
+            // Only the rockspec is broken. Kong does not read it, so lint the files too.
             Ok(loaded) if fault.code.is_about(Topic::Rockspec) => {
                 let report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
                 LintReport::with_pack_error(fault, report)
             }
-            _ => LintReport::from_pack_error(fault, name, self.kong),
+            _ => LintReport::from_pack_error(fault, name.unwrap_or_default(), self.kong),
         };
         Ok(LintedPlugin {
             report,

@@ -23,9 +23,10 @@ const EVENT_THROTTLE: Duration = Duration::from_millis(50);
 const EVENT_HOPS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Traffic may never let a worker sleep. The wait then ends after this time, plus the slowest load
-/// of the file divided by [`REBUILDS_PER_LOAD`].
+/// Under heavy traffic a worker may never sleep, so the wait has a limit: this time, plus an
+/// estimate for the rebuild.
 const MIN_LIMIT: Duration = Duration::from_secs(1);
+/// The estimate: a rebuild takes a tenth of the time that Kong may need to load the configuration.
 const REBUILDS_PER_LOAD: u32 = 10;
 
 impl Kong {
@@ -36,8 +37,8 @@ impl Kong {
         }
     }
 
-    /// Returns at once if this agent has waited since it last posted a configuration. `text` is
-    /// that configuration.
+    /// Waits until the workers use `text`, the configuration that this agent has posted last. Only
+    /// the first call after each post waits.
     pub(super) async fn wait_for_rebuild(&self, text: &str) {
         if self.entities.is_rebuild_over() {
             return;
@@ -76,9 +77,13 @@ impl Kong {
         let mut custom_plugins = prepared.plugins().unwrap_or_default();
         custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
         custom_plugins.iter().any(|name| {
-            find_handler(lua_path, &directory, name)
-                .and_then(|handler| guarded::read_to_string(handler).ok())
-                .is_none_or(|source| source.contains("configure"))
+            let Some(handler) = find_handler(lua_path, &directory, name) else {
+                return true;
+            };
+            match guarded::read_to_string(handler) {
+                Ok(source) => source.contains("configure"),
+                Err(_) => true,
+            }
         })
     }
 }

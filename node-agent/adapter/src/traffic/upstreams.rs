@@ -1,10 +1,13 @@
 //! Matches gateway errors (502 to 504) with the failures of upstreams in the error log.
 //!
-//! nginx logs a failure at once, and once for each retry. The response may come much later, from a
-//! buffered log or from metrics. So failures wait for it, by route: the surplus from one route's
-//! retries must not excuse a plugin's 503 on another.
+//! nginx logs a failure at once, and once for each retry. The agent may learn of the response much
+//! later, from a buffered access log or from metrics, so it remembers the failures. It counts them
+//! by route, because the extra failures of one route's retries must not excuse a plugin's 503 on
+//! another route.
 //!
 //! A *batch* has the responses of one route. The route `None` stands for all unknown ones.
+//! `batch.blame_upstream(n)` turns up to `n` of its unexplained `gateway_errors` into
+//! `upstream_errors`, and returns how many it has turned.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +32,8 @@ pub(super) enum Source {
     Metrics,
 }
 
-/// Failures without a response. Each waits for one to two times the delay of the source.
+/// The failures that still wait for their responses, in two generations. Whenever the source's
+/// delay has passed, [`Self::expire`] *rotates* them: `newer` replaces `older`, and starts empty.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamFailures {
     /// The failures from before `rotated_at`, which the next rotation forgets.
@@ -102,8 +106,11 @@ impl UpstreamFailures {
     /// Explains the remaining gateway errors of `batch` with failures that are filed under another
     /// route, but may belong to this one.
     ///
-    /// Both logs give a request the same route, if they give it one. But the metrics name Kong's
-    /// own choice, which the error log may show only as a group of routes.
+    /// That can happen in two ways:
+    ///
+    /// - The route of the failure or of the response is unknown.
+    /// - The response comes from the metrics. They name the exact route that Kong chose, while the
+    ///   error log may only narrow it down to a group of routes.
     fn match_other_routes(&mut self, batch: &mut Batch, source: Source) {
         let Self { older, newer, .. } = self;
         for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {

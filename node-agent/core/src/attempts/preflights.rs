@@ -5,7 +5,9 @@
 //! - It has one of two levels. `Parse` loads the plugins, and `Boot` also always starts Kong.
 //! - Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 //!
-//! A *grant* is the position in the Raft log that allowed the node to change a plugin.
+//! A *grant* is the position in the Raft log that allowed the node to change a plugin. An
+//! [`Attempt`] is the record of one plugin: `passed` lists the releases that have passed alone, and
+//! `booted` those of them that did so at the level `Boot`.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +31,12 @@ pub(super) struct SharedPass {
 
 impl Attempt {
     fn has_passed_alone(&self, release: Option<&ReleaseRef>, level: Preflight) -> bool {
-        let passed = if level == Preflight::Boot {
+        let releases = if level == Preflight::Boot {
             &self.booted
         } else {
             &self.passed
         };
-        passed.iter().any(|passed| passed.as_ref() == release)
+        releases.iter().any(|tested| tested.as_ref() == release)
     }
 
     /// The last shared preflight, if it tested this release of the plugin.
@@ -127,9 +129,7 @@ impl Attempts {
                 .collect(),
         };
         for (plugin, grant) in plugins {
-            self.succeed(plugin, *grant);
-            let attempt = self.attempt_for_grant(plugin, *grant);
-            attempt.has_passed_under_grant = true;
+            let attempt = self.mark_as_passed(plugin, *grant);
             attempt.shared = Some(shared.clone());
         }
     }
@@ -142,9 +142,7 @@ impl Attempts {
         release: Option<ReleaseRef>,
         level: Preflight,
     ) {
-        self.succeed(plugin, grant);
-        let attempt = self.attempt_for_grant(plugin, grant);
-        attempt.has_passed_under_grant = true;
+        let attempt = self.mark_as_passed(plugin, grant);
 
         // Move the release to the end of the list, and drop the oldest one if that is too long.
         attempt.passed.retain(|other| *other != release);
@@ -162,6 +160,14 @@ impl Attempts {
         booted.retain(|other| passed.contains(other));
     }
 
+    /// Ends the plugin's pause between retries, and notes that it has passed under `grant`.
+    fn mark_as_passed(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
+        self.succeed(plugin, grant);
+        let attempt = self.attempt_for_grant(plugin, grant);
+        attempt.has_passed_under_grant = true;
+        attempt
+    }
+
     /// Records a success after which every release needs a new preflight.
     pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
         self.plugins.insert(
@@ -173,7 +179,8 @@ impl Attempts {
         );
     }
 
-    /// Records which check a passed preflight of `wanted` really ran. Only the status uses this.
+    /// Records which check a passed preflight of `wanted` really ran, for the node's status. It
+    /// may differ from the requested level, for example if the node lacks the memory to start Kong.
     pub fn record_check(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,

@@ -22,8 +22,8 @@ struct SinglePreflight {
     wanted: WantedPlugins,
 }
 
-/// Merges the preflights among `actions` that are equally thorough. Those of plugins that must go
-/// alone come first.
+/// Merges the preflights among `actions` that are equally thorough. The merged preflights come
+/// last in the result; all other actions keep their order.
 ///
 /// Nothing is merged while Kong is down: then other plugins may be broken too, and each has to be
 /// judged by itself.
@@ -37,16 +37,16 @@ pub(super) fn merge(
     }
 
     let mut merged_actions = Vec::new();
-    let mut groups: BTreeMap<Preflight, Vec<SinglePreflight>> = BTreeMap::new();
+    let mut by_thoroughness: BTreeMap<Preflight, Vec<SinglePreflight>> = BTreeMap::new();
     for action in actions {
         match action {
             Action::Preflight {
                 plugins,
                 wanted,
-                how,
+                how: thoroughness,
             } if may_share(&plugins, attempts) => {
-                groups
-                    .entry(how)
+                by_thoroughness
+                    .entry(thoroughness)
                     .or_default()
                     .push(SinglePreflight { plugins, wanted });
             }
@@ -54,7 +54,7 @@ pub(super) fn merge(
         }
     }
 
-    for (how, group) in groups {
+    for (thoroughness, group) in by_thoroughness {
         let wanted = merge_lists(&group, &observed.proven);
         let plugins = group
             .into_iter()
@@ -63,13 +63,13 @@ pub(super) fn merge(
         merged_actions.push(Action::Preflight {
             plugins,
             wanted,
-            how,
+            how: thoroughness,
         });
     }
     merged_actions
 }
 
-/// False for a plugin whose shared preflight or reload has failed before.
+/// After a shared preflight or reload has failed, its plugins go alone, to find the faulty one.
 fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool {
     plugins
         .iter()
@@ -77,6 +77,9 @@ fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool
 }
 
 /// Applies the changes of all preflights in `group` to the `proven` list.
+///
+/// In a list, `listed` has the release of each plugin to load, and `unlisted` the plugins to remove.
+/// `change` sets a plugin's release, or removes the plugin if the release is `None`.
 fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugins {
     let mut merged = proven.clone();
     // The changed list will get a new directory of links to its releases.

@@ -27,24 +27,15 @@ enum Evidence {
 pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let mut folders = collect_evidence(tree, search);
     let min_evidence = if others.is_empty() {
-        // A schema.lua alone is no plugin if there is a handler elsewhere.
+        // Only the folders with the strongest evidence count. For example, a lone schema.lua is no
+        // plugin if another folder has a handler.
         folders.values().copied().max().unwrap_or(Evidence::Schema)
     } else {
         Evidence::Both
     };
     folders.retain(|_, evidence| *evidence >= min_evidence);
 
-    // A folder inside another one is a part of that plugin.
-    let outermost: Vec<&str> = folders
-        .keys()
-        .copied()
-        .filter(|folder| {
-            !folders
-                .keys()
-                .any(|outer| outer != folder && is_at_or_above(outer, folder))
-        })
-        .collect();
-
+    let outermost = list_outermost(&folders);
     outermost
         .iter()
         .copied()
@@ -58,6 +49,20 @@ pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> V
             rockspec: None,
         })
         .collect()
+}
+
+/// Leaves out each folder that is inside another one, because it is a part of that plugin.
+fn list_outermost<'t>(folders: &BTreeMap<&'t str, Evidence>) -> Vec<&'t str> {
+    let mut outermost = Vec::new();
+    for folder in folders.keys() {
+        let is_nested = folders
+            .keys()
+            .any(|outer| outer != folder && is_at_or_above(outer, folder));
+        if !is_nested {
+            outermost.push(*folder);
+        }
+    }
+    outermost
 }
 
 /// Finds each folder outside `kong/plugins` that has a handler or a schema.
@@ -131,9 +136,10 @@ fn is_separate_plugin(tree: &Tree, folder: &str, others: &[Candidate]) -> bool {
     } else {
         None
     };
-    !others
+    let is_name_taken = others
         .iter()
-        .any(|other| other.name == name || Some(&other.name) == name_in_schema.as_ref())
+        .any(|other| other.name == name || Some(&other.name) == name_in_schema.as_ref());
+    !is_name_taken
 }
 
 /// The plugin's name in the schema of a folder.

@@ -86,16 +86,21 @@ struct TreeFile<'t> {
 type Candidates<'t> = BTreeMap<String, TreeFile<'t>>;
 
 impl<'t> Source<'t> {
-    /// The content of a file of the tree, or of a file of the plugin, which was taken out of the
-    /// tree.
-    fn content(&self, path: &str) -> Option<&'t [u8]> {
-        match self.tree.nodes.get(path) {
+    fn content(&self, tree_path: &str) -> Option<&'t [u8]> {
+        match self.tree.nodes.get(tree_path) {
             Some(Node::File(Body::Kept(bytes))) => Some(bytes),
-            _ => {
-                let at = self.list.iter().position(|(_, from)| from == path)?;
-                self.files.get(at).map(|(_, bytes)| bytes.as_slice())
+            _ => self.content_of_plugin_file(tree_path),
+        }
+    }
+
+    /// The plugin's own files have been moved out of the tree.
+    fn content_of_plugin_file(&self, tree_path: &str) -> Option<&'t [u8]> {
+        for ((_installed_path, path_in_tree), (_, bytes)) in self.list.iter().zip(self.files) {
+            if path_in_tree == tree_path {
+                return Some(bytes.as_slice());
             }
         }
+        None
     }
 
     fn file(&self, tree_path: String) -> Option<TreeFile<'t>> {
@@ -118,7 +123,8 @@ impl<'t> Source<'t> {
     fn find_in_built_rock(&self) -> Candidates<'t> {
         let mut modules = Candidates::new();
         for (module, tree_path) in list_built_rock(self.tree) {
-            if path::module_stem(&module).is_some()
+            let is_module = path::module_stem(&module).is_some();
+            if is_module
                 && let Some(file) = self.file(tree_path)
             {
                 modules.insert(module, file);
@@ -187,14 +193,14 @@ impl<'t> Source<'t> {
         required
     }
 
-    /// The path that Lua would load for `module`. Adds a file of the plugin's Lua root to
-    /// `candidates`.
+    /// The path that Lua would load for `module`. If that file is in the plugin's Lua root, but not
+    /// yet among the `candidates`, this adds it.
     fn find_or_add_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
-        let path = module.replace('.', "/");
+        let stem = module.replace('.', "/");
         for path in [
-            format!("{path}.lua"),
-            format!("{path}/init.lua"),
-            format!("{path}.so"),
+            format!("{stem}.lua"),
+            format!("{stem}/init.lua"),
+            format!("{stem}.so"),
         ] {
             if candidates.contains_key(&path) {
                 return Some(path);

@@ -56,21 +56,21 @@ pub(super) fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing
     }
 
     for (library, file) in &spec.libraries {
-        listing.extend(find_in_tree(file).map(|path| (library.clone(), path)));
+        if let Some(path) = find_in_tree(file) {
+            listing.push((library.clone(), path));
+        }
     }
 
-    // A file without a module name keeps its file name, and may be missing.
-    for file in spec
-        .unnamed_files
-        .iter()
-        .filter(|file| !file.ends_with('/'))
-    {
-        if let Some(path) = find_in_tree(file) {
+    // A file to which the rockspec gives no module name is installed under its file name.
+    for file in &spec.unnamed_files {
+        let is_directory = file.ends_with('/');
+        if !is_directory && let Some(path) = find_in_tree(file) {
             listing.push((path::file_name(file).to_owned(), path));
         }
     }
 
-    // With `copy_directories = { "lua" }`, all files of that directory are installed too.
+    // With `copy_directories = { "lua" }`, all files of that directory are installed too. The
+    // parser of rockspecs records that setting as an entry of `unnamed_files`.
     let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == COPIED_LUA_DIR);
     if copies_lua_dir && let Some(dir) = spec.resolve_path(&spec.dir, "lua") {
         listing.extend(list_files_below(tree, &format!("{dir}/")));

@@ -96,6 +96,43 @@ enum Unproven {
     NewWorkersFail(Failure),
 }
 
+/// What the proof remembers from one poll to the next.
+struct ProofState {
+    deadline: Instant,
+    hung_workers: HungWorkerWatch,
+    admin_api: AdminApiWatch,
+    first_lua_error: Option<String>,
+    database_checked_at: Instant,
+}
+
+impl ProofState {
+    fn new(baseline: &ReloadBaseline, time_limit: Duration) -> Self {
+        Self {
+            deadline: Instant::now() + time_limit,
+            hung_workers: HungWorkerWatch::new(baseline),
+            admin_api: AdminApiWatch::default(),
+            first_lua_error: None,
+            database_checked_at: Instant::now(),
+        }
+    }
+
+    /// Fails if Kong could not initialize. Keeps another Lua error to explain a later failure.
+    fn check_log(&mut self, logged_errors: &[LoggedError]) -> Result<(), Failure> {
+        if let Some(failure) = find_init_failure(logged_errors) {
+            return Err(failure);
+        }
+        if self.first_lua_error.is_none() {
+            self.first_lua_error = find_runtime_error(logged_errors);
+        }
+        Ok(())
+    }
+
+    fn must_give_up(&self, failure: &Failure) -> bool {
+        let is_hopeless = is_permanent(&failure.code) || self.admin_api.stays_broken();
+        is_hopeless || Instant::now() > self.deadline
+    }
+}
+
 impl Kong {
     /// Proves that Kong took the HUP that was sent after `baseline`, and that it now runs what is
     /// wanted.
@@ -109,12 +146,7 @@ impl Kong {
         wanted: &WantedPlugins,
         baseline: &mut ReloadBaseline,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.limits.proof;
-        let mut hung_workers = HungWorkerWatch::new(baseline);
-        let mut admin_api = AdminApiWatch::default();
-        let mut first_lua_error = None;
-        let mut database_checked_at = Instant::now();
-
+        let mut state = ProofState::new(baseline, self.limits.proof);
         loop {
             let tree = self.running_processes();
             let master = tree.as_ref().unwrap_or(&baseline.tree).master.pid;
@@ -122,16 +154,9 @@ impl Kong {
                 .as_ref()
                 .is_ok_and(|tree| baseline.is_master_loading(tree));
             if let Ok(tree) = &tree {
-                hung_workers.kill_if_overdue(tree, baseline);
+                state.hung_workers.kill_if_overdue(tree, baseline);
             }
-
-            // A failed initialization is final. Another Lua error is kept to explain a later
-            // failure.
-            let logged_errors = baseline.log.poll_of(master);
-            if let Some(failure) = find_init_failure(&logged_errors) {
-                return Err(failure);
-            }
-            first_lua_error = first_lua_error.or_else(|| find_runtime_error(&logged_errors));
+            state.check_log(&baseline.log.poll_of(master))?;
 
             let failure = match self.attempt_proof(wanted, baseline, tree).await {
                 Ok(tree) => {
@@ -140,34 +165,29 @@ impl Kong {
                     return Ok(());
                 }
                 Err(Unproven::WorkersNotReplaced(failure)) => {
-                    admin_api.reset();
+                    state.admin_api.reset();
                     failure
                 }
                 Err(Unproven::NewWorkersFail(failure)) => {
                     if let Some(server_exit) = baseline.find_server_exit() {
                         return Err(server_exit);
                     }
-                    admin_api.record(&failure);
+                    state.admin_api.record(&failure);
                     failure
                 }
             };
 
-            // Give up unless waiting can still help.
-            if is_permanent(&failure.code) || admin_api.stays_broken() || Instant::now() > deadline
-            {
-                return Err(prefer_logged_cause(
-                    failure,
-                    first_lua_error,
-                    &baseline.log.poll_of(master),
-                ));
+            if state.must_give_up(&failure) {
+                let latest_errors = baseline.log.poll_of(master);
+                return Err(prefer_logged_cause(failure, state.first_lua_error, &latest_errors));
             }
 
             if is_loading {
                 // No new worker exists yet that could wait for the database.
-                database_checked_at = Instant::now();
+                state.database_checked_at = Instant::now();
                 tokio::time::sleep(POLL_WHILE_LOADING).await;
             } else {
-                self.check_database_if_due(&mut database_checked_at).await?;
+                self.check_database_if_due(&mut state.database_checked_at).await?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -251,8 +271,8 @@ impl Kong {
         let old_count = baseline.tree.serving().count().max(1);
         let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
         if is_replacement_unfinished {
-            // Fail before reading the prepared configuration, which would be wasted work in every
-            // poll. The old number of workers is good enough for the error message.
+            // This call always fails here. It spares each poll from reading the prepared
+            // configuration; the old number of workers is good enough for the error message.
             check_worker_set(tree, old_count, is_new)?;
         }
         let prepared = self.read_prepared()?;

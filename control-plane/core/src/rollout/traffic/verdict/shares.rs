@@ -13,9 +13,9 @@
 //!    other is *suspected*.
 //! 5. **Wording.** Put the figures into a sentence.
 //!
-//! Only a clear rise stops a change; a suspected one makes the leader watch for longer. The counts
-//! come in *slices* of time, which grow with age. A [`Significance`] says how surely chance must be
-//! ruled out: `Waived` (not at all), `Weak`, `Strong` or `Conclusive`.
+//! Only a clear rise stops a change; a suspected one makes the leader watch for as long as its
+//! [`Patience`] allows. The counts come in *slices* of time, and older slices are longer. A
+//! [`Significance`] says how surely chance must be ruled out: `Weak`, `Strong` or `Conclusive`.
 
 mod evidence;
 
@@ -163,8 +163,8 @@ struct Rise {
 
 /// Takes the steps that the top of this file lists. Returns `None` if the share has not risen.
 fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
-    let since = class.share_in(change.node.since(change.from));
-    if since.hits < MIN_ERRORS_TO_SUSPECT {
+    let own_since = class.share_in(change.node.since(change.from));
+    if own_since.hits < MIN_ERRORS_TO_SUSPECT {
         return None;
     }
 
@@ -173,7 +173,7 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
     let baseline = choose_baseline(own_baseline, peers_since, class)?;
 
     let margin = choose_margin(baseline, peers_since, class);
-    if !since.exceeds(baseline, margin, Significance::Weak) {
+    if !own_since.exceeds(baseline, margin, Significance::Weak) {
         return None;
     }
 
@@ -182,14 +182,15 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
         class,
         margin,
         baseline,
-        since,
+        since: own_since,
+        // The same share, but only up to the time that all peers have reported on.
         comparable: class.share_in(change.comparable_history().since(change.from)),
         peers_baseline: measure_peers_baseline(change, class),
         peers_since,
     };
     Some(Rise {
         certainty: evidence.judge(),
-        figures: describe_rise(class.name(), since, own_baseline, peers_since),
+        figures: describe_rise(class.name(), own_since, own_baseline, peers_since),
     })
 }
 
@@ -207,8 +208,8 @@ fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> 
     // An outage may have begun within these last seconds. Their mean share would understate it, and
     // it would seem to grow with the change. So look for a slice at which the share jumped, and
     // take the share from there on.
-    let slice_starts = node.spans().map(|(span, _)| span.start);
-    for onset in slice_starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS) {
+    let starts_newest_first = node.spans().map(|(span, _)| span.start);
+    for onset in starts_newest_first.take_while(|start| at.since(*start) <= JUST_BEFORE_MS) {
         let before_onset = class.share_in(measure_just_before(node, onset));
         let after_onset = class.share_in(node.since(onset));
         let is_sudden_rise = after_onset.total >= MIN_BASELINE_ANSWERS

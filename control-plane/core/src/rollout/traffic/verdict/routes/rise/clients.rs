@@ -4,6 +4,10 @@
 //! The [`Evidence`] has a route's answers `before` and `since` the change, on this node and on its
 //! *peers*, which did not get the change. A *denial* is a 401 or 403. The symptom `Rejections`
 //! means more 4xx, and `Admissions` means that denials have vanished.
+//!
+//! `whole_past` lists the route's counts before the change, newest first. `past` is its newest part,
+//! back to the last *turn*, where the symptom's share rose or fell; `before` is the sum of `past`.
+//! [`DRASTIC`] is a quarter.
 
 use kctl_shared::routes::RouteCounts;
 use kctl_shared::statistics::{Share, Significance};
@@ -18,10 +22,10 @@ use crate::rollout::traffic::verdict::shares::BOTS_MIN_SUCCESS_RATE;
 const NEW_CLIENTS_RATE: f64 = 2.0;
 /// By how many standard deviations the successes must fall then.
 const LOSS_DEVIATIONS: f64 = 3.0;
-/// By how many they must rise in place of denials, if no peer shows that the denied clients stayed.
+/// By how many standard deviations the successes must rise, to show that denied clients now pass.
 const GAIN_DEVIATIONS: f64 = 2.0;
-/// One success in this many answers is a stray one. New workers may answer a few requests before
-/// the agent sees the reload.
+/// Up to one success in this many answers is ignored. It may come from the new release, because new
+/// workers answer a few requests before the agent sees the reload.
 const STRAY_ONE_IN: u64 = 20;
 
 fn success_share(counts: RouteCounts) -> Share {
@@ -200,6 +204,7 @@ impl Evidence<'_> {
         let gain = f64::from(self.since.successes) - expected_successes;
         let is_beyond_chance = gain >= GAIN_DEVIATIONS * expected_successes.sqrt();
         let is_sure_gain = is_beyond_chance && gain >= lost_denials / 2.0;
+        // If the peers still deny requests, the denied clients have not left.
         is_sure_gain || self.do_peers_deny()
     }
 

@@ -3,7 +3,7 @@
 //! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
 //! is a run of answers that the agent has summed up, with the times of the `first` and the `last`.
 //! *Peers* are nodes that did not get the change. The *watch* is the time for which a change waits
-//! for traffic.
+//! for traffic. The [`Evidence`] has a route's answers `before` and `since` the change.
 
 use kctl_shared::routes::{RouteCounts, Span};
 use kctl_shared::time::Timestamp;
@@ -39,9 +39,10 @@ impl Evidence<'_> {
         }
     }
 
-    /// Whether slowness remains, and only on this node, without the answers from cold caches.
+    /// Whether the symptom remains if the first seconds, with their cold caches, are left out.
     pub(super) fn outlasts_warm_up(&self) -> bool {
         let Symptom::Slow { limit_ms, .. } = self.symptom else {
+            // Cold caches explain only slowness.
             return true;
         };
         let change = RouteChange {
@@ -51,12 +52,14 @@ impl Evidence<'_> {
         let spans = select_spans_since(change, self.subject);
         let Some(warm) = Self::collect(change, self.subject, self.symptom, spans, self.whole_past)
         else {
+            // The later answers show no drastic rise.
             return false;
         };
         // The node must be slow compared with its peers too, not only with its own past.
         let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
-        let limit_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
-        let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= limit_ms);
+        let slow_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
+        let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= slow_ms);
+        // The comparable spans are those up to the time that all peers have reported on.
         is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
     }
 

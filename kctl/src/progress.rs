@@ -57,13 +57,14 @@ pub fn is_done(view: &OperationView) -> bool {
 /// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
 /// standard error, so each is a line of JSON.
 pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {
-    // A command may get the same warning before its question, and again with each of its changes.
+    // A command may get the same warning before it asks for confirmation, and after each change.
     static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    for warning in warnings
-        .into_iter()
-        .filter(|warning| shown.insert(adapt_suggestions(warning)))
-    {
+    for warning in warnings {
+        let is_new = shown.insert(adapt_suggestions(warning));
+        if !is_new {
+            continue;
+        }
         if matches!(style, ProgressStyle::Json) {
             eprintln!(
                 "{}",
@@ -109,8 +110,8 @@ pub async fn follow_all(
     watch_all(client, operations, style, timeout, until, display).await
 }
 
-/// Like [`follow_all`], but many operations share their lines. These leave out what was checked on
-/// traffic, so the caller must print that.
+/// Like [`follow_all`], but if there are many operations, prints one combined progress for all.
+/// That omits the results of the traffic checks, so the caller must print them.
 pub async fn follow_batch(
     client: &Client,
     operations: &[(String, String)],
@@ -162,7 +163,8 @@ async fn watch_all<'a>(
     tokio::select! {
         views = try_join_all(watches) => {
             let views = views?;
-            // With `--progress json`, programs read standard error.
+            // Warn of configured values that an upgrade has dropped. The warning is plain text, so
+            // it must not go between the lines of `--progress json`.
             if !matches!(style, ProgressStyle::Json) {
                 dropped::show(client, &views).await;
             }

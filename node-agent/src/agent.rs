@@ -98,7 +98,7 @@ impl LoopState {
 
 /// The main loop, with its connections to Kong, the disk and the agent's other tasks.
 /// [`crate::entry`] builds it; tests pass simulated connections.
-#[expect(missing_debug_implementations, reason = "ports have none")]
+#[expect(missing_debug_implementations, reason = "the trait objects lack `Debug`")]
 pub struct Agent {
     pub gateway: Arc<dyn Gateway>,
     pub artifacts: Arc<dyn ArtifactSource>,
@@ -115,7 +115,9 @@ pub struct Agent {
     /// Public keys from the node's configuration. If there are any, a release needs a signature by
     /// one.
     pub signers: BTreeSet<String>,
+    /// Takes the node out of its load balancer, and puts it back.
     pub balancer: Balancer,
+    /// Measures Kong's traffic while the loop runs, and adds the figures to the status.
     pub monitor: Arc<Monitor>,
     /// The directories whose free disk space the status reports.
     pub directories: Vec<PathBuf>,
@@ -158,10 +160,12 @@ impl Agent {
             let spec = self.ledger.record().spec.clone();
             let spec = spec.as_ref();
             self.monitor.on_turn(&*self.gateway, spec, &observed).await;
-            self.publish(spec, &observed, None);
+            let current_step = None;
+            self.publish(spec, &observed, current_step);
 
             let action = self.choose_action(spec, &observed, Timestamp::now());
             if is_observation_cached && needs_fresh_observation(action.as_ref()) {
+                // The cache is empty now, so the next turn observes Kong and decides again.
                 continue;
             }
             if let Some(action) = action {
@@ -244,7 +248,7 @@ impl Agent {
     }
 
     /// Returns the most urgent action that is due at `time`. The other actions are dropped, because
-    /// this one may change the node.
+    /// this one may change the node. Without a spec, no action is due.
     fn choose_action(
         &self,
         spec: Option<&NodeSpec>,
@@ -376,7 +380,7 @@ fn leaves_kong_untouched(action: &Action) -> bool {
 /// Whether a decision that rests on a cached observation has to be made again with a new one.
 fn needs_fresh_observation(decision: Option<&Action>) -> bool {
     match decision {
-        // This action observes Kong again itself, before it reloads Kong.
+        // `Enact` reloads Kong with new plugins, and makes its own observation first.
         Some(Action::Enact { .. }) => false,
         Some(action) => !leaves_kong_untouched(action),
         // The agent would sleep, although an action may have become due.
@@ -384,8 +388,8 @@ fn needs_fresh_observation(decision: Option<&Action>) -> bool {
     }
 }
 
-/// Logs the action that is about to run. Once the agent has stopped its repairs, `RollBack` only
-/// polls Kong, and would flood the log.
+/// Logs the action that is about to run, with one exception. After too many repairs the agent stops
+/// reloading Kong. `RollBack` then only polls Kong in every turn, which would flood the log.
 fn log_action(action: &Action, observed: &NodeObservation) {
     let only_polls = *action == Action::RollBack && observed.repairs_stopped.is_some();
     if !only_polls {

@@ -139,18 +139,21 @@ impl Api {
                 .collect()
         });
 
-        if let Some((level, purpose)) = find_required_level(question)
-            && let Some(first) = candidates.first().cloned()
-        {
-            self.inventory
-                .with_fleet(|fleet| candidates.retain(|node| fleet.level(node) >= Some(level)));
-            if candidates.is_empty() {
-                let message = format!(
-                    "{purpose} needs feature level {level}, but the agent of {first} is older"
-                );
-                return Err(Fault::new(Code::FEATURE_LEVEL, message)
-                    .hint(format!("upgrade an agent of group {group}")));
-            }
+        let Some((level, purpose)) = find_required_level(question) else {
+            return Ok(candidates);
+        };
+        let Some(example_node) = candidates.first().cloned() else {
+            // The caller reports that no node can be reached.
+            return Ok(Vec::new());
+        };
+        self.inventory
+            .with_fleet(|fleet| candidates.retain(|node| fleet.level(node) >= Some(level)));
+        if candidates.is_empty() {
+            let message = format!(
+                "{purpose} needs feature level {level}, but the agent of {example_node} is older"
+            );
+            return Err(Fault::new(Code::FEATURE_LEVEL, message)
+                .hint(format!("upgrade an agent of group {group}")));
         }
         Ok(candidates)
     }
@@ -181,7 +184,8 @@ impl Api {
                 .await
             {
                 Ok(mut answer) => {
-                    if question.in_files && is_valid_change(&answer) {
+                    let each_node_has_own_file = question.in_files;
+                    if each_node_has_own_file && is_valid_change(&answer) {
                         let other_nodes = unasked_nodes.collect();
                         self.add_conflicts_of_other_files(other_nodes, question, &mut answer)
                             .await?;

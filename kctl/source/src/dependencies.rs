@@ -10,6 +10,9 @@
 //! A *rock* is a LuaRocks package. A *library* is a rock without a plugin; its modules are packed
 //! into the release of each plugin that needs it. Commands call
 //! [`FetchedSources::add_dependencies`] between fetching and packing.
+//!
+//! A *lock* records which rocks were chosen. `catalog.lock` is an existing one that the command
+//! follows, and `new_lock` records the choices of this command.
 
 mod input;
 mod solver;
@@ -122,7 +125,7 @@ impl FetchedSources {
         }
 
         let is_replaced = |plugin: &PluginView| input.version_by_plugin.contains_key(&plugin.name);
-        let (replaced, installed): (Vec<_>, Vec<_>) = destination
+        let (replaced, staying): (Vec<_>, Vec<_>) = destination
             .plugins()
             .await?
             .into_iter()
@@ -133,19 +136,16 @@ impl FetchedSources {
             self.origins
                 .bind_libraries(&replaced, &mut self.catalog.servers)?;
         }
-        let provided = self.collect_provided(&kongs, &installed, &input);
+        let provided = self.collect_provided(&kongs, &staying, &input);
 
         let same_version_releases = fetch_same_version_releases(&input, destination).await?;
-        let mut releases = ClusterReleases::new(same_version_releases, &installed);
+        let mut releases = ClusterReleases::new(same_version_releases, &staying);
         let result = self.solve(&input.roots, &provided, &mut releases).await;
         let (solution, rocks) =
             result.map_err(|fault| releases.add_conflict_hint(fault, &replaced))?;
 
         self.attach_libraries(plugins, &solution, &rocks);
-        let left_out = rocks
-            .iter()
-            .map(|(rock, contents)| (rock.label(), contents.left_out.clone()));
-        let left_out = left_out.filter(|(_, files)| !files.is_empty()).collect();
+        let left_out = list_left_out_files(&rocks);
         self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
 
         let on_nodes = list_rocks_on_nodes(&solution, &input);
@@ -266,7 +266,8 @@ impl FetchedSources {
     }
 
     /// Fails if the lock has a rock that the command did not pack: the release would differ from
-    /// the locked one. A bundle may have spare rocks, because it is meant for any Kong.
+    /// the locked one. The lock inside a bundle (an archive of rocks) may have spare rocks, because
+    /// a bundle is meant for any Kong.
     fn ensure_all_locked_rocks_are_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());
@@ -299,6 +300,15 @@ async fn fetch_same_version_releases(
         }
     }
     Ok(releases)
+}
+
+/// The rocks with files that a release cannot hold, each with those files.
+fn list_left_out_files(rocks: &[(Rock, RockContents)]) -> Vec<(String, Vec<String>)> {
+    rocks
+        .iter()
+        .filter(|(_, contents)| !contents.left_out.is_empty())
+        .map(|(rock, contents)| (rock.label(), contents.left_out.clone()))
+        .collect()
 }
 
 /// Returns `NAME` for both `USER/NAME` and `NAME`.

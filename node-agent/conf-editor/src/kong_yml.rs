@@ -121,7 +121,7 @@ impl KongYml {
         managed_path.link_dir_in(&self.lua_path())
     }
 
-    /// `lua_package_path` without our entries.
+    /// `lua_package_path` without the entries that kctl has added.
     pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
         managed_path.strip_from(&self.lua_path())
     }
@@ -152,7 +152,19 @@ impl KongYml {
             managed_path,
         )?)?;
 
-        // Check that a YAML parser reads exactly the intended change from the result.
+        if !self.is_exact_edit(&edited, change, managed_path) {
+            return Err(unsafe_yaml("the edit would change other settings as well"));
+        }
+        Ok(edited.text.into_bytes())
+    }
+
+    /// Whether a YAML parser reads `edited` as this file with `change`, and nothing else changed.
+    fn is_exact_edit(
+        &self,
+        edited: &Self,
+        change: &ConfChange,
+        managed_path: &ManagedLuaPath,
+    ) -> bool {
         let old_names = BTreeSet::from_iter(self.listed_names().unwrap_or_default());
         let new_names = BTreeSet::from_iter(edited.listed_names().unwrap_or_default());
         let kept_names = &old_names - &change.remove;
@@ -161,10 +173,7 @@ impl KongYml {
         let has_lua_path = edited.link_dir(managed_path) == change.link_dir
             && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
         let keeps_the_rest = edited.other_settings() == self.other_settings();
-        if !(has_names && has_lua_path && keeps_the_rest) {
-            return Err(unsafe_yaml("the edit would change other settings as well"));
-        }
-        Ok(edited.text.into_bytes())
+        has_names && has_lua_path && keeps_the_rest
     }
 
     /// Everything apart from the list of plugins and the Lua path.
@@ -179,8 +188,7 @@ impl KongYml {
 
     /// Returns the text with the names of `change` added to and removed from the list of plugins.
     fn with_names(&self, change: &ConfChange) -> Result<String, Failure> {
-        // Return before reading the list: an edit of the Lua path alone works even with an invalid
-        // one.
+        // A change of the Lua path alone must work even if the list of plugins is invalid.
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
         }
@@ -196,11 +204,11 @@ impl KongYml {
         }
 
         let notation = lines::find(&self.text, self.key.as_str())?;
-        // The lines and the YAML parser must agree.
+        // The line editor must see the same key and names as the YAML parser.
         let names_in_lines: Vec<&str> = notation.names();
-        let is_key_overlooked = matches!(notation, ListNotation::Absent { .. })
+        let only_parser_sees_key = matches!(notation, ListNotation::Absent { .. })
             && self.values.contains_key(self.key.as_str());
-        if names_in_lines != listed || is_key_overlooked {
+        if names_in_lines != listed || only_parser_sees_key {
             return Err(unsafe_yaml(&format!(
                 "`{}` is written in a way that kctl cannot edit",
                 self.key.as_str()

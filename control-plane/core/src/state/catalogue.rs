@@ -197,6 +197,7 @@ pub(super) fn register_release(
     };
 
     let new_signatures = select_new_signatures(state, &release);
+    // Dry runs may have left two kinds of records: this version with other files, and these files.
     drop_provisional_releases_of_version(state, &release);
     replace_provisional_record(state, at, &release);
     // If these files are registered already, keep that record, even if it has another version.
@@ -216,8 +217,8 @@ pub(super) fn register_release(
     Ok(vec![event])
 }
 
-/// Whether a signature that does not fit evicts a stored one, instead of being dropped. Older
-/// versions of kctl did that, and the logs of their feature levels must replay in the same way.
+/// Whether a new signature evicts a stored one when a release has no room left. Only old feature
+/// levels evict, so that their Raft logs replay as before. Later ones drop the new signature.
 fn evicts_signatures(feature_level: Level) -> bool {
     feature_level < Level::THREE
 }
@@ -265,8 +266,8 @@ fn evict_excess_signatures(release: &mut Release) {
 
 /// Whether the release takes one more signature.
 ///
-/// Operators of every group can add signatures, so a new one never replaces a known one. Beyond the
-/// limit, there is room only for the first signature by a key that some group accepts.
+/// A full release takes only the first signature by a key that some group accepts. So a user cannot
+/// block a needed signature by filling the release with useless ones.
 fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature: &str) -> bool {
     let Some(stored_signatures) = state
         .releases

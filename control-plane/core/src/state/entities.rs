@@ -2,8 +2,8 @@
 //! or its reversal: which node (the *applier*) works on them, which may be deleted, and when all
 //! are re-created.
 //!
-//! An entity may be deleted only after its id is recorded. It is recorded only after a majority of
-//! members stores the whole entity; the record has its digest.
+//! A removal can be undone, so it goes in this order: the applier *scans* Kong for entities, a
+//! majority of members stores their copies, the log records their ids, and the applier deletes them.
 //!
 //! The applier works under a *grant*, the log position of its present task. Its reports quote the
 //! grant, so a new grant makes all earlier scans void.
@@ -181,13 +181,13 @@ pub(super) fn conclude_attach(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
-    from: usize,
+    step: usize,
     refused: BTreeMap<String, Failure>,
     summary: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = operation_at_step(state, id, from)?;
+    let operation = operation_at_step(state, id, step)?;
     let is_attaching = operation.phase != Phase::Paused
-        && operation.steps[from].kind == StepKind::Attach
+        && operation.steps[step].kind == StepKind::Attach
         && operation.applier.is_some();
     let is_recorded = |entity_id: &String| operation.entities.contains_key(entity_id);
     if !is_attaching || !refused.keys().all(is_recorded) {
@@ -197,9 +197,9 @@ pub(super) fn conclude_attach(
     let count = refused.len();
     let operation = operation_mut(state, id)?;
     operation.refused = refused;
-    // End the step. After the last one, kctl's own configurations may need a new comparison with
-    // Kong.
-    pass_barrier(operation, at, from, summary);
+    // Mark the step as done, and move on to the next one.
+    pass_barrier(operation, at, step, summary);
+    // If that was the last step, agents may have to compare the managed configurations with Kong.
     super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::EntitiesAttached {

@@ -2,6 +2,9 @@
 //!
 //! A rock with a plugin is downloaded, and becomes a source. Any other rock is a *library*. That is
 //! only noted, because the dependency solver chooses its version later.
+//!
+//! A *lock* records which rocks were chosen. `catalog.lock` is an existing one that the command
+//! follows, and `new_lock` records the choices of this command.
 
 use std::path::Path;
 
@@ -54,8 +57,8 @@ impl FetchedSources {
         Ok(self.add_plugin(&wanted, required_digest).await?)
     }
 
-    /// A public rock with the name of one of Kong's own plugins, such as `jwt`, is unrelated to it.
-    /// So it is probably a mistake, unless the user has used it or has chosen the servers.
+    /// Rejects a name such as `jwt`: the user probably means Kong's own plugin, and the public rock
+    /// of that name is unrelated. An installed rock, or one from chosen servers, is accepted.
     fn ensure_not_mistaken_for_kong_plugin(&self, wanted: &Requirement) -> Result<(), Fault> {
         let is_installed = self
             .origins
@@ -71,7 +74,8 @@ impl FetchedSources {
         bundled::ensure_rock_is_meant(wanted)
     }
 
-    /// Downloads a rock by its name, and appends it to the sources as a plugin.
+    /// Downloads a rock by its name, and appends it to the sources as a plugin. `required_digest`
+    /// is the value of `--sha256`.
     pub(super) async fn add_plugin(
         &mut self,
         wanted: &Requirement,
@@ -83,7 +87,7 @@ impl FetchedSources {
             .fetch_with_sources(&wanted.full_name(), &version, WantedBy::Command)
             .await?;
 
-        // The digest of a bundle is that of the whole archive, which `add_file` has checked.
+        // For a bundle (an archive of rocks), `--sha256` was already checked against the archive.
         if !rock.server.is_bundle()
             && let Some(sha256) = required_digest
         {
@@ -94,8 +98,8 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Returns the preferred version of a rock. kctl takes a word for a rock if no such file
-    /// exists, so the errors allow for a mistyped path.
+    /// Returns the preferred version of a rock. Any argument that is not an existing file counts as
+    /// a rock, so `wanted` may really be a mistyped path.
     async fn choose_version(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
         let name = wanted.full_name();
         let names_version = !wanted.is_any();

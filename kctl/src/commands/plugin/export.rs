@@ -81,12 +81,13 @@ impl Destination for ImageDestination {
 
 /// Exports the plugins of the sources on the command line.
 pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
-    let target = Target::of(args)?;
-    let kong = LocalKong::find(args.linter.kong).await;
-    let target_kong = check::choose_kong(kong.as_ref(), args.linter.kong)
+    let output_dir = Target::of(args)?;
+    let requested_version = args.linter.kong;
+    let local_kong = LocalKong::find(requested_version).await;
+    let image_kong = check::choose_kong(local_kong.as_ref(), requested_version)
         .unwrap_or(KnownKong::of_line(KnownKong::NEWEST));
     let destination = ImageDestination {
-        kongs: vec![target_kong],
+        kongs: vec![image_kong],
     };
 
     let mut plugins = pack_sources(args, &destination).await?;
@@ -94,7 +95,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let new_lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let mut releases = Vec::new();
     for plugin in plugins {
-        releases.push(prepare_release(plugin, kong.as_ref())?);
+        releases.push(prepare_release(plugin, local_kong.as_ref())?);
     }
 
     // With `--provided`, the image has libraries whose modules kctl does not know.
@@ -104,15 +105,15 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         &releases,
         &args.linter,
         &destination.kongs,
-        &target.image,
+        &output_dir.image,
         image_has_libraries,
     )?;
     test_and_write(
         printer,
         args,
-        &target,
+        &output_dir,
         &releases,
-        kong.as_ref(),
+        local_kong.as_ref(),
         new_lock.as_ref(),
     )
     .await
@@ -135,11 +136,11 @@ async fn pack_sources(
 }
 
 /// Completes a packed plugin with its priority and its signature, and prints its summary.
-fn prepare_release(plugin: ResolvedPlugin, kong: Option<&LocalKong>) -> Outcome<Release> {
+fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Outcome<Release> {
     let mut loaded = plugin.loaded;
     // A plugin in Go may take its priority from an environment variable. If this machine has a
     // Kong, the command probably runs in the image's build, and so sees the right value.
-    if kong.is_some() {
+    if local_kong.is_some() {
         loaded.package = servers::keep_priority(loaded.package)?;
     }
     install::print_contents("packed", &loaded.package);
@@ -200,7 +201,7 @@ fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
 
 /// Exports the plugins that are installed in a group.
 pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
-    let target = Target::of(args)?;
+    let output_dir = Target::of(args)?;
     let group = group_name(&args.group);
     let plugins = group_plugins(ctx, group).await?;
     let nodes = group_nodes(ctx, group).await?;
@@ -218,8 +219,9 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     }
     warn_of_unmanaged_plugins(&nodes);
 
-    let kong = LocalKong::find(args.linter.kong).await;
-    let kongs = match check::choose_kong(kong.as_ref(), args.linter.kong) {
+    let requested_version = args.linter.kong;
+    let local_kong = LocalKong::find(requested_version).await;
+    let kongs = match check::choose_kong(local_kong.as_ref(), requested_version) {
         Some(kong) => vec![kong],
         None => group_kongs(ctx, group).await?,
     };
@@ -228,11 +230,11 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
         &releases,
         &args.linter,
         &kongs,
-        &target.image,
+        &output_dir.image,
         image_has_libraries,
     )?;
     let lock = None;
-    test_and_write(&ctx.printer, args, &target, &releases, kong.as_ref(), lock).await
+    test_and_write(&ctx.printer, args, &output_dir, &releases, local_kong.as_ref(), lock).await
 }
 
 async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {

@@ -80,11 +80,13 @@ impl AdapterStateFile {
         self.state.lock().clone()
     }
 
-    /// Link directories that running workers may still read from. If the state is not about this
-    /// master, old workers may read from any in the directory `links_root`.
+    /// Link directories that running workers may still read from. Without a record of this master's
+    /// reloads, that may be any directory in `links_root`.
     pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
         let state = self.state.lock();
-        if state.boot == process::boot_id() && state.master == Some(tree.master) {
+        // After a reboot, another process may have the same id.
+        let knows_master = state.boot == process::boot_id() && state.master == Some(tree.master);
+        if knows_master {
             return state.link_dirs_of(tree);
         }
         // Without workers of an earlier reload, no old link directory is in use.
@@ -101,25 +103,25 @@ impl AdapterStateFile {
     /// overwritten:
     ///
     /// - `backup` is the path for a copy of kong.conf, and its text before the edit.
-    /// - `prepared` is the path of Kong's `.kong_env`.
+    /// - `kong_env` is the path of Kong's `.kong_env`.
     pub fn record_intent(
         &self,
         pending: PendingEdit,
         backup: Option<(&Path, &[u8])>,
-        prepared: Option<&Path>,
+        kong_env: Option<&Path>,
     ) -> Result<(), Failure> {
-        let new_copy = prepared.and_then(|path| self.read_if_not_copied(path));
+        let kong_env_bytes = kong_env.and_then(|path| self.read_if_not_copied(path));
         let backup = backup.map(|(path, bytes)| Replacement {
             step: "conf.backup",
             path,
             bytes,
         });
-        let prepared = new_copy.as_deref().map(|bytes| Replacement {
+        let kong_env_copy = kong_env_bytes.as_deref().map(|bytes| Replacement {
             step: KEEP_PREPARED_STEP,
             path: &self.prepared,
             bytes,
         });
-        let other_files: Vec<Replacement> = backup.into_iter().chain(prepared).collect();
+        let other_files: Vec<Replacement> = backup.into_iter().chain(kong_env_copy).collect();
         self.update_with_files("kong.intend", &other_files, |state| {
             let edit = state.pending.get_or_insert_default();
             edit.added.extend(pending.added);
@@ -149,6 +151,7 @@ impl AdapterStateFile {
                 state.loads.remove(0);
             }
             state.log = log;
+            // The proof ignores the errors that these old processes log.
             state.replaced = process::descendants(tree.master.pid).into_iter().collect();
             state.template = template.map(Path::to_owned);
             state.proof = None;
@@ -198,10 +201,9 @@ impl AdapterStateFile {
             state.proof = Some(proof);
             state.restarting = false;
             state.pending = None;
-            if let Some(load) = state
-                .loads
-                .last_mut()
-                .filter(|load| load.link_dir == wanted.link_dir)
+            // The latest reload keeps the time of its first proof.
+            if let Some(load) = state.loads.last_mut()
+                && load.link_dir == wanted.link_dir
             {
                 load.proven.get_or_insert_with(process::ticks_now);
             }

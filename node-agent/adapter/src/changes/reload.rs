@@ -82,13 +82,9 @@ impl Kong {
         let prepared = self.read_prepared().map_err(NotSent)?;
         let tree = self.running_processes().map_err(NotSent)?;
 
-        // Do not go on while the database is down. Since Kong 3, `kong reload` checks that itself.
-        // So check here only for an older Kong, and for a restart, which would leave Kong down.
-        if let Some(outage) = self.recheck_known_outage().await
-            && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
-        {
-            return Err(NotSent(outage));
-        }
+        self.check_database_before_reload(&prepared)
+            .await
+            .map_err(NotSent)?;
 
         // Compare with the last proof now, because `record_baseline` deletes it.
         let unloads_a_release = self.state_file.snapshot().ends_a_release(wanted);
@@ -117,6 +113,18 @@ impl Kong {
         self.prove_reload(wanted, &mut baseline).await.map_err(Sent)
     }
 
+    /// Fails during a known outage of the database, unless `kong reload` will check that itself.
+    async fn check_database_before_reload(&self, prepared: &KongEnv) -> Result<(), Failure> {
+        let Some(outage) = self.recheck_known_outage().await else {
+            return Ok(());
+        };
+        // A restart would leave Kong down. Before Kong 3, `kong reload` has no such check.
+        if self.must_restart() || prepared.dialect.version.major_minor() < (3, 0) {
+            return Err(outage);
+        }
+        Ok(())
+    }
+
     /// Sends SIGHUP to Kong's master: directly if that is enough, and otherwise with `kong reload`.
     async fn signal_master(
         &self,
@@ -126,10 +134,11 @@ impl Kong {
         tree: &ProcessTree,
         is_urgent: bool,
     ) -> Result<(), ReloadFailure> {
+        // Tests inject failures at the fault points.
         fault_point("kong.reload", "before").map_err(NotSent)?;
-        let is_signalled =
-            self.is_signal_enough(prepared, tree, is_urgent).await && tree.send_sighup();
-        if !is_signalled {
+        let may_signal_directly = self.is_signal_enough(prepared, tree, is_urgent).await;
+        let was_signal_delivered = may_signal_directly && tree.send_sighup();
+        if !was_signal_delivered {
             self.run_reload(cli, prepared, environment, tree)
                 .await
                 .map_err(NotSent)?;
@@ -150,6 +159,7 @@ impl Kong {
         let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
         let last_proof = self.state_file.snapshot().proof;
         let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
+        // The readiness stays unknown if Kong's workers do not answer.
         let readiness = self
             .unless_unresponsive(prepared, self.recent_readiness(prepared))
             .await

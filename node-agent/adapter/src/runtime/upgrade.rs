@@ -39,6 +39,7 @@ struct LastTest {
     /// A hash of the files that were tested.
     inputs: u64,
     ended_at: Instant,
+    /// How long to wait before the same files are tested again.
     pause: Duration,
 }
 
@@ -50,8 +51,8 @@ impl LastTest {
     }
 }
 
-/// Drops the node's own directory from the paths in Kong's message, so that the status lists all
-/// such nodes together.
+/// Drops the node's own directory from the paths in Kong's message, so that nodes with the same
+/// problem report the same text, and the status can group them.
 fn without_lua_roots(failure: Failure) -> Failure {
     let words: Vec<_> = failure.message.split(' ').map(strip_lua_root).collect();
     Failure {
@@ -167,8 +168,8 @@ impl Kong {
         }
     }
 
-    /// Runs a test and records its verdict. Returns `None` if none was due, or if it does not
-    /// count.
+    /// Runs a test and records its verdict. Returns `None` if no test was due, or if files changed
+    /// during the test.
     async fn test_upgrade_if_due(&self, last_test: Option<&LastTest>) -> Option<LastTest> {
         let (upgrade, last_verdict) = {
             let state = self.runtime.upgrade();
@@ -177,18 +178,18 @@ impl Kong {
         // Without an upgrade, there is nothing to test.
         let on_disk = upgrade?.on_disk;
 
-        // Changed files are tested at once, and the same files again after growing pauses.
         let inputs = self.hash_start_inputs();
-        let mut pause = FIRST_PAUSE;
-        if let Some(last_test) = last_test
-            && let Some(verdict) = &last_verdict
-            && last_test.inputs == inputs
-        {
-            if !last_test.is_repeat_due(verdict) {
-                return None;
+        let pause = match (last_test, &last_verdict) {
+            // The same files are tested again after growing pauses.
+            (Some(last_test), Some(verdict)) if last_test.inputs == inputs => {
+                if !last_test.is_repeat_due(verdict) {
+                    return None;
+                }
+                (last_test.pause * 2).min(MAX_PAUSE)
             }
-            pause = (last_test.pause * 2).min(MAX_PAUSE);
-        }
+            // Files without a verdict are tested at once.
+            _ => FIRST_PAUSE,
+        };
 
         let verdict = Box::pin(self.test_start()).await.map_err(without_lua_roots);
         if self.hash_start_inputs() != inputs {
@@ -207,10 +208,13 @@ impl Kong {
     /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
     fn hash_start_inputs(&self) -> u64 {
         let prepared = self.read_prepared().ok();
-        let declared = prepared
+        let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
-        let mut stamp = installation::stamp(declared.into_iter().chain([self.config.conf.clone()]));
+        let config_files = declarative_file
+            .into_iter()
+            .chain([self.config.conf.clone()]);
+        let mut stamp = installation::stamp(config_files);
         stamp ^= self.installation_stamp();
 
         let Some(prepared) = prepared else {
@@ -245,13 +249,13 @@ impl Kong {
         let prepared = self.read_prepared().ok();
         let cli = self.cli(tree.as_ref())?;
         let start_variables = start_environment::of(tree.as_ref());
-        let proven = self
+        let running_plugins = self
             .state_file
             .snapshot()
             .proof
             .map_or_else(WantedPlugins::default, |proof| proof.wanted);
         let environment = self
-            .next_start_environment(&cli, &conf, &proven, &start_variables)
+            .next_start_environment(&cli, &conf, &running_plugins, &start_variables)
             .await?;
 
         let declarative_file = prepared
@@ -262,8 +266,8 @@ impl Kong {
             declarative_file: declarative_file.as_deref(),
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)
         };
-        // `Parse` with `requiring_boot` starts Kong as `Preflight::Boot` would, but is less strict
-        // about errors in `init_worker`.
+        // Parse the configuration, and also start Kong. `Preflight::Boot` would do both too, but it
+        // is stricter about errors in `init_worker`.
         let checked = runner.requiring_boot().test_conf(&conf.text).await?;
         // A warning means that a part of the test was skipped, which must not count as a success.
         match checked.into_warning() {

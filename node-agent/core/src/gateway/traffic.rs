@@ -19,7 +19,8 @@ use kctl_shared::traffic::BlindSpots;
 /// What Kong's workers did since the previous sample.
 #[derive(Clone, Debug, Default)]
 pub struct TrafficSample {
-    /// The caller fills in the time, the Lua errors and the crashes.
+    /// Totals over all routes. [`Traffic::sample_traffic`] leaves the duration and the numbers of
+    /// Lua errors and crashes for its caller to fill in.
     pub counts: Counts,
     /// The agent can count requests.
     pub is_counted: bool,
@@ -42,12 +43,13 @@ pub struct TrafficSample {
     pub history: Option<LogHistory>,
     /// Why an error log cannot be read, so that `errors` may be incomplete.
     pub unreadable: Option<String>,
-    /// Kong restarts for every change.
+    /// This Kong loads a change by a restart instead of a reload.
     pub restarts: bool,
     /// How long workers may still use an entity after it has changed in the database.
     pub config_delay_ms: u64,
     /// The responses of `counts` again, by route. The agent's own requests are left out.
     pub answers: Vec<Answers>,
+    /// What the agent cannot measure on this node, such as statuses or latency, and why.
     pub blind_spots: BlindSpots,
     /// Requests are counted before their status is known.
     pub are_statuses_delayed: bool,
@@ -59,11 +61,13 @@ pub struct Answers {
     /// `None` if the route is unknown.
     pub route: Option<RouteKey>,
     pub counts: RouteCounts,
-    /// The earliest time at which they may have been sent, if that may be before the last sample.
+    /// `None` if Kong has sent these responses since the previous sample. If they may be older,
+    /// this is the earliest time at which Kong may have sent them.
     pub sent_at: Option<Timestamp>,
 }
 
-/// The routes of each change, or why they are unknown, by the keys of [`RouteWatches`].
+/// For each watch, by its key in [`RouteWatches`]: the routes that it selects, or the reason why
+/// they are unknown.
 pub type RouteSets = BTreeMap<String, Result<Arc<RouteSet>, String>>;
 
 /// An error of a plugin, with its place in the plugin's code and without data of the request.
@@ -88,7 +92,7 @@ pub struct Crash {
     pub cause: String,
 }
 
-/// An exit of the server of a release in Go.
+/// An exit of the process that runs a Go plugin.
 #[derive(Clone, Debug)]
 pub struct ServerExit {
     pub plugin: PluginName,
@@ -125,14 +129,15 @@ pub enum Pace {
 /// Measures what Kong's clients get.
 #[async_trait]
 pub trait Traffic: Send + Sync {
-    /// Asks Kong for the figures that its logs lack. The next [`Self::sample_traffic`] has them,
-    /// and the time that Kong took.
+    /// Asks Kong for the figures that its logs lack. The next [`Self::sample_traffic`] returns
+    /// them, with the time that Kong took to answer.
     async fn read_gauges(&self, pace: Pace);
 
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
     fn sample_traffic(&self) -> Option<TrafficSample>;
 
-    /// Reads Kong's routes if the first sample will have recent requests from the log.
+    /// Reads Kong's routes before the first sample, if the log has recent requests from before the
+    /// agent's start. Those can then be counted by route.
     async fn read_routes_for_history(&self);
 
     /// Reads Kong's routes if the last samples or `watches` call for it.
@@ -149,6 +154,6 @@ pub trait Traffic: Send + Sync {
     async fn check_database(&self);
 
     /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node
-    /// without a proxy, or before its first posted configuration.
+    /// without a proxy, or one that still waits for its first `POST /config`.
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>>;
 }

@@ -51,10 +51,10 @@ pub struct Cli {
     pub identity: Arc<Identity>,
     /// Soft limit on open files; Kong renders its worker connections from it.
     pub open_files: Option<u64>,
-    /// Every command that writes nginx.conf gets it.
+    /// Passed to every command that writes nginx.conf.
     pub template: Option<Template>,
-    /// Variables that every command gets: those of Kong's master. They include its `KONG_*`
-    /// settings only if `kctl node-agent run` has started it.
+    /// The environment of every command, taken from Kong's master process. It has `KONG_*`
+    /// variables only if the agent is supervised.
     pub variables: Environment,
     /// The prefix of the node's real Kong. A scratch Kong, which is started only for a test, runs
     /// its workers as the same user as that Kong.
@@ -124,7 +124,7 @@ impl Cli {
             .map(|template| template.path.as_path())
     }
 
-    /// Checks that Kong's user may read the node's kong.conf, of which scratch prefixes get a copy.
+    /// Checks that Kong's user may read the node's kong.conf. A scratch Kong gets a copy of it.
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
@@ -239,7 +239,7 @@ impl Cli {
 
     /// `program` with the user, limits and variables of Kong's commands.
     fn command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
-        self.raise_open_files()?;
+        self.apply_open_files_limit()?;
         loosen_umask();
 
         let rights = &self.identity.rights;
@@ -257,9 +257,8 @@ impl Cli {
         Ok(command)
     }
 
-    /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is
-    /// harmless.
-    fn raise_open_files(&self) -> Result<(), Failure> {
+    /// Makes `open_files` the agent's own soft limit, so that commands inherit it.
+    fn apply_open_files_limit(&self) -> Result<(), Failure> {
         let Some(wanted) = self.open_files else {
             return Ok(());
         };

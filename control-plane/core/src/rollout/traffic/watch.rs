@@ -1,9 +1,9 @@
 //! The rules of a *watch*: for how long a wave waits for traffic on a node that has loaded a
-//! release, and which nodes it is compared with.
+//! release, and which nodes it is compared with (its *peers*).
 //!
 //! A watch ends after [`WATCH_REQUESTS`] requests or at its time limit, whichever comes first.
-//! Suspected harm extends it to [`WATCH_MS`]. The routes of the change may need longer; see
-//! [`RouteWatch`].
+//! If the release seems to harm requests, the watch is extended to [`WATCH_MS`]. [`RouteWatch`]
+//! has the rules for single routes, which may need longer.
 //!
 //! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run
 //! them.
@@ -22,7 +22,7 @@ pub(super) const BRIEF_WATCH_MS: u64 = 1_500;
 pub enum WatchLength {
     /// For the first wave that has traffic.
     Full,
-    /// For later waves, and if harm is only reported.
+    /// For later waves, and for all if the policy only reports harm without stopping the rollout.
     Brief,
 }
 
@@ -55,15 +55,13 @@ impl WatchProgress {
     }
 
     fn needs_more_traffic(self) -> bool {
-        self.is_plugin_in_use
-            && self.watched_ms < self.length.limit_ms()
-            && self
-                .requests
-                .is_none_or(|requests| requests < WATCH_REQUESTS)
+        let has_time_left = self.watched_ms < self.length.limit_ms();
+        let has_enough_requests = self.requests.is_some_and(|count| count >= WATCH_REQUESTS);
+        self.is_plugin_in_use && has_time_left && !has_enough_requests
     }
 
-    /// The comparison ends at the peers' last reports. So a suspicion also waits until a silent
-    /// peer reports again or drops out of the comparison.
+    /// Traffic can be compared only up to the peers' last reports. So the extension lasts beyond
+    /// [`WATCH_MS`] until a lagging peer reports again, or no longer counts as a peer.
     fn can_be_extended(self) -> bool {
         self.watched_ms < WATCH_MS || self.has_lagging_peer
     }

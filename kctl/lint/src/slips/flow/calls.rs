@@ -29,7 +29,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Does what Kong does with the result of handler.lua.
+    /// Calls each phase of the table that handler.lua returns, as Kong does.
     pub(super) fn call_all_phases(&mut self, handler_result: NodeId) {
         for handler in self.read(Slot::Node(handler_result)) {
             for phase in PHASES {
@@ -38,7 +38,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Passes the arguments of `phase` to the handler's function `name`.
+    /// Passes the arguments of `phase` to the handler's function `name`. The two differ only if
+    /// the plugin has misspelt the phase.
     pub(super) fn call_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
         let config = match phase {
             "init_worker" => None,
@@ -83,28 +84,37 @@ impl<'a> Flow<'a> {
         None
     }
 
-    /// Imitates the functions of Lua and Kong that pass values on. Any other result is `Foreign`.
+    /// Imitates the functions of Lua and Kong whose result is known. Any other result is `Foreign`.
     fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
         match (path, arguments) {
             ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
-                return vec![Value::Library(QUEUE)];
+                vec![Value::Library(QUEUE)]
             }
-            ("require", &[name]) => {
-                if let Some(module) = self.find_module(name) {
-                    return self.read(Slot::Node(module));
-                }
-            }
-            ("assert", &[value, ..]) => return self.read(Slot::Node(value)),
+            ("require", &[name]) => match self.find_module(name) {
+                Some(module) => self.read(Slot::Node(module)),
+                None => vec![Value::Foreign(self.current)],
+            },
+            ("assert", &[value, ..]) => self.read(Slot::Node(value)),
             ("setmetatable", &[table, metatable]) => {
                 self.assign_member(table, METATABLE, metatable);
-                return self.read(Slot::Node(table));
+                self.read(Slot::Node(table))
             }
+            _ => {
+                self.imitate_side_effects(path, arguments);
+                vec![Value::Foreign(self.current)]
+            }
+        }
+    }
+
+    /// Imitates the functions of Lua and Kong that store their arguments or pass them on.
+    fn imitate_side_effects(&mut self, path: &str, arguments: &[NodeId]) {
+        match (path, arguments) {
             ("rawset", &[table, key, value]) => {
                 if let Some(name) = self.program.text(key) {
                     self.assign_member(table, name, value);
                 }
             }
-            // These call a function with some of their own arguments.
+            // Each of these calls `callback(rest…)`.
             ("pcall", [callback, rest @ ..])
             | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
             | ("xpcall", [callback, _, rest @ ..])
@@ -121,7 +131,6 @@ impl<'a> Flow<'a> {
             }
             _ => {}
         }
-        vec![Value::Foreign(self.current)]
     }
 
     /// The node with the result of the module that the argument `name` of `require` names.

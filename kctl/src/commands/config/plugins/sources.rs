@@ -44,20 +44,20 @@ impl<'a> EntryBatch<'a> {
         installed: Option<&Package>,
     ) {
         let Changes { original, priority } = installed.map(Changes::of).unwrap_or_default();
-        let is_renamed = original.is_some();
-        let name_in_source = match &reference {
-            // After `--as`, the entry has the new name, and the source still has the original one.
-            _ if is_renamed => original,
-            // The entry names the rock. The plugin inside it may have any name.
-            Reference::Rock(rock) if rock.name == entry.name => None,
-            _ => Some(entry.name.clone()),
-        };
-        let choice = PluginChoice {
-            name: name_in_source,
-            instance: is_renamed.then(|| entry.name.clone()),
+        let mut choice = PluginChoice {
             priority,
-            as_version: None,
+            ..PluginChoice::default()
         };
+        // An entry with the name of its rock takes the plugin inside, whatever that is called.
+        let entry_names_rock =
+            matches!(&reference, Reference::Rock(rock) if rock.name == entry.name);
+        if let Some(name_in_source) = original {
+            // The plugin was renamed with `--as`, and the entry has the new name.
+            choice.name = Some(name_in_source);
+            choice.instance = Some(entry.name.clone());
+        } else if !entry_names_rock {
+            choice.name = Some(entry.name.clone());
+        }
         self.request.add(reference, Some(choice));
         self.entries.push(entry);
     }
@@ -154,16 +154,17 @@ pub fn find_entry<'a>(
     by_name.or(by_rock).unwrap_or(&entries[0])
 }
 
-/// Says where to fetch an entry from: its source, relative to its file, else the rock in `found`.
+/// Says where to fetch an entry from: `default_rock`, which [`find_rock`] gives for an entry without
+/// a source, or else the entry's source, relative to its decK file.
 pub fn build_reference(
     entry: &PluginRequirement,
-    found: Option<&RockOrigin>,
+    default_rock: Option<&RockOrigin>,
 ) -> Outcome<Reference> {
     let directory = Path::new(&entry.place.file)
         .parent()
         .unwrap_or(Path::new(""));
-    let reference = match found {
-        Some(found) => Reference::Rock(Requirement::any(&found.rock)),
+    let reference = match default_rock {
+        Some(origin) => Reference::Rock(Requirement::any(&origin.rock)),
         None => Reference::parse(
             Path::new(entry.source.as_deref().unwrap_or_default()),
             directory,

@@ -1,5 +1,8 @@
-//! Gives a release in Go the priority and the arguments of the server that it replaces. That server
-//! belongs to the installed release, or the user has set it up by hand.
+//! Keeps the options of a Go plugin when a new release of it is installed.
+//!
+//! A Go plugin runs in a process of its own, its *server*. The *options* are the plugin's priority
+//! and the server's arguments. They come from the installed release, or from a server that the user
+//! has set up by hand.
 //!
 //! They become part of the release, so nodes that join later, an undo and an export have them too.
 
@@ -52,6 +55,8 @@ async fn complete_options(
         .find(|view| view.name == package.plugin.as_str())
     {
         let installed = read_installed(ctx, view, &options).await?;
+        // Only overrides such as `--priority` are inherited. An option from the old release's own
+        // sources is lost, unless the new sources set it too.
         options.inherit(&installed);
         warn_of_losses(view, &installed, &options);
     }
@@ -123,7 +128,7 @@ fn format_added_flags(own: &ServerOptions, completed: &ServerOptions) -> String 
     join_args(&words)
 }
 
-/// The package as an upgrade of the `installed` release would make it.
+/// Gives the package the options that it would inherit in an upgrade of the `installed` release.
 pub async fn inherit_options(
     ctx: &CommandContext,
     package: Package,

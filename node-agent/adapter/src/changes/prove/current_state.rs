@@ -46,10 +46,7 @@ impl Kong {
         } else {
             check_workers_loaded(&prepared, &tree)?;
             self.check_files_unchanged_since_load(wanted, &prepared, &tree, &state)?;
-            let logged_errors = state.log_of(&tree).poll_of(tree.master.pid);
-            if let Some(failure) = find_init_failure(&logged_errors) {
-                return Err(failure);
-            }
+            check_no_init_failure_logged(&state, &tree)?;
         }
 
         // If a known outage of the database still lasts, Kong cannot list its loaded plugins.
@@ -64,8 +61,8 @@ impl Kong {
 
         self.check_loaded_plugins(wanted, &prepared, &tree).await?;
         self.check_files(wanted, &prepared, &tree)?;
-        // Only one reason for not being ready can mean a rejected reload. The others do not count
-        // here.
+        // After a rejected reload, `/status/ready` keeps saying that the reload is unfinished.
+        // A Kong that is not ready for another reason still passes.
         if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
             && is_reload_unfinished(&reason)
         {
@@ -153,7 +150,8 @@ impl Kong {
         }
     }
 
-    /// Checks that `conf` has the plugins, servers and link directory of `wanted`.
+    /// Checks that `conf` has the plugins, plugin servers and link directory of `wanted`. Kong
+    /// finds the plugins' files through the links in that directory.
     fn check_conf_matches(
         &self,
         wanted: &WantedPlugins,
@@ -188,6 +186,15 @@ impl Kong {
             ));
         }
         Ok(())
+    }
+}
+
+/// Checks what Kong's processes have logged since their latest reload or start.
+fn check_no_init_failure_logged(state: &AdapterState, tree: &ProcessTree) -> Result<(), Failure> {
+    let logged_errors = state.log_of(tree).poll_of(tree.master.pid);
+    match find_init_failure(&logged_errors) {
+        Some(failure) => Err(failure),
+        None => Ok(()),
     }
 }
 

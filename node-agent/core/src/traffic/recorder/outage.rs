@@ -1,8 +1,9 @@
 //! Keeps an outage of Kong's database out of the traffic figures, because errors, statuses and
 //! latency then say nothing about a release.
 //!
-//! The slices of the timeline lose their counts. Each *watch*, which counts the requests of a new
-//! release, begins anew afterwards, and its *probes* (test requests) wait until then.
+//! The figures form a *timeline* of short periods, its *slices*. Slices within an outage lose their
+//! counts. A *watch* counts the requests of a new release, and starts over after the outage. Its
+//! *probes* (test requests) wait until then.
 
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
@@ -14,7 +15,8 @@ use super::Recorder;
 const UNNOTICED_MS: u64 = 5_000;
 
 impl Recorder {
-    /// Notes whether Kong's database is away now. Call it before each sample and each turn.
+    /// Notes whether Kong's database is down now. The agent calls this before it records traffic,
+    /// and in each turn of its main loop.
     pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {
         match outage {
             Some(outage) => self.note_database_down(outage, now),
@@ -54,11 +56,10 @@ impl Recorder {
     /// noticed it.
     fn mark_unnoticed_outage(&mut self, now: Timestamp) {
         let timeline = &mut self.draft.timeline;
-        let spoilt_slices = timeline
-            .ending_at(timeline.until)
-            .within(now.minus_ms(UNNOTICED_MS)..now)
-            .count();
-        for slice in timeline.slices.iter_mut().rev().take(spoilt_slices) {
+        let unnoticed_period = now.minus_ms(UNNOTICED_MS)..now;
+        let dated_slices = timeline.ending_at(timeline.until);
+        let spoilt_count = dated_slices.within(unnoticed_period).count();
+        for slice in timeline.slices.iter_mut().rev().take(spoilt_count) {
             mark_as_outage(slice);
         }
     }

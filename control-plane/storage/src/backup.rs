@@ -2,13 +2,15 @@
 //! state names.
 //!
 //! ```text
-//! kctl-backup.json      {"format":1,…}   marks the file as a backup
-//! state                 the state, encoded as in a snapshot
-//! artifacts/<hex>.tar   one release each; .sealed: entities that a removal deleted from Kong.
-//!                       If the members have a sealing_key_file, reading these needs its key
-//! manifest.json         versions, epoch, index, and the sha256 of every part before it
-//! manifest.sha256       sha256 of the manifest
+//! kctl-backup.json         {"format":1,…}, which marks the file as a backup
+//! state                    the state, encoded as in a snapshot
+//! artifacts/<hex>.tar      the files of one release
+//! artifacts/<hex>.sealed   encrypted plugin configurations that a removal deleted from Kong
+//! manifest.json            versions, epoch, index, and the sha256 of every part before it
+//! manifest.sha256          sha256 of the manifest
 //! ```
+//!
+//! If the members have a `sealing_key_file`, its key is needed to read the `.sealed` entries.
 //!
 //! The manifest comes last, so a backup can be streamed while its parts are read, and a truncated
 //! one has no manifest.
@@ -48,9 +50,11 @@ pub struct Manifest {
     pub kctl: String,
     /// RFC 3339.
     pub created_at: String,
+    /// The epoch of the cluster. A restore begins a new one.
     pub epoch: u64,
     /// Last log index that the state contains.
     pub index: u64,
+    /// Log index of the last entry that changed the desired state of any node.
     pub generation: u64,
     pub plugins: Vec<PluginPart>,
     pub nodes: usize,

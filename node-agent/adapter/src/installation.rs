@@ -1,4 +1,4 @@
-//! Tells the other jobs how Kong is installed and started: its user, its command line, its
+//! Finds out how Kong is installed and started: its user, its command line, its
 //! kong.conf, and the *prepared* settings that `kong prepare` has made of that file.
 
 mod dialect;
@@ -29,20 +29,20 @@ impl Kong {
     pub(crate) fn read_conf(&self) -> Result<ConfFile, Failure> {
         let path = &self.config.conf;
         let grammar = self.dialect().grammar;
-        // Only a file at a default path may be missing. Any other path was configured and would be
-        // wrong.
-        let read = if locate::is_default_conf_path(path) {
-            ConfFile::read_or_new
+        // Kong can run without a file at a default path, so that one may be missing. If a file is
+        // missing at any other path, the agent's configuration is wrong.
+        let file = if locate::is_default_conf_path(path) {
+            ConfFile::read_or_new(path, grammar)?
         } else {
-            ConfFile::read
+            ConfFile::read(path, grammar)?
         };
-        let file = read(path, grammar)?;
 
-        // The path may be a link. If it leads elsewhere than last time, the new target is checked.
-        if let Some(place) = file.resolved_place() {
+        // The path may be a symbolic link, and the agent remembers its target. If the target has
+        // changed, this checks that the agent may write the new one.
+        if let Some(target) = file.resolved_place() {
             self.installation
                 .targets()
-                .check_and_record(path, place)
+                .check_and_record(path, target)
                 .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
         }
         file.check_readable_by(|| self.identity())?;
@@ -68,12 +68,17 @@ impl Kong {
             // Kong before 0.9 prepares no settings: a reload reads the node's own file.
             return KongEnv::from_legacy_conf(&self.read_conf()?, self.prefix(), dialect);
         }
-        KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
-            Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
-                KongEnv::from_file(&self.state_file.prepared, &dialect).map_err(|_| failure)
-            }
-            _ => Err(failure),
-        })
+        let failure = match KongEnv::read(self.prefix(), &dialect) {
+            Ok(prepared) => return Ok(prepared),
+            Err(failure) => failure,
+        };
+        let runs_without_prepared_file =
+            failure.code == Code::NOT_PREPARED && ProcessTree::of(self.prefix()).is_some();
+        if !runs_without_prepared_file {
+            return Err(failure);
+        }
+        let agents_copy = &self.state_file.prepared;
+        KongEnv::from_file(agents_copy, &dialect).map_err(|_| failure)
     }
 
     /// As [`Self::read_prepared`], for what runs many times a second: parses the file only after it
@@ -83,10 +88,10 @@ impl Kong {
         let file = dialect
             .prepared_file
             .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
-        let stamp = installation::stamp([file]);
+        let metadata_hash = installation::stamp([file]);
 
         self.installation
-            .get_or_read_prepared(stamp, &dialect, || self.read_prepared())
+            .get_or_read_prepared(metadata_hash, &dialect, || self.read_prepared())
     }
 
     /// Kong's command line, with the user and the limits that this prefix needs.

@@ -37,14 +37,14 @@ pub struct Supervisor {
     config: Config,
     prefix: PathBuf,
     /// The user's command. With `kong start`, nginx's master is a process below it.
-    command: Pid,
+    command_pid: Pid,
     phase: Phase,
     /// `None` once the node leaves.
     agent: Option<AgentProcess>,
     /// The task that tells the cluster that the node leaves.
     goodbye: Option<JoinHandle<()>>,
     /// The threads that forward Kong's standard streams.
-    output: Vec<std::thread::JoinHandle<()>>,
+    output_threads: Vec<std::thread::JoinHandle<()>>,
 }
 
 /// How the command ended.
@@ -90,17 +90,17 @@ impl Supervisor {
             let _best_effort = guarded::remove_file(&file);
         }
 
-        let (command, output) = spawn(command, directory, &Stream::ALL)?;
+        let (command_pid, output_threads) = spawn(command, directory, &Stream::ALL)?;
         Ok(Self {
             config: config.clone(),
             prefix,
-            command,
+            command_pid,
             phase: Phase::Starting {
                 warn_at: Some(Instant::now() + SLOW_START),
             },
             agent: Some(agent),
             goodbye: None,
-            output,
+            output_threads,
         })
     }
 
@@ -141,7 +141,7 @@ impl Supervisor {
         // The killed agent may have left the files of a temporary Kong behind.
         scratch::remove_leftovers(&self.prefix);
 
-        output::flush(&self.output).await;
+        output::flush(&self.output_threads).await;
         // Reap the processes that were killed above.
         self.reap();
     }
@@ -180,7 +180,7 @@ impl Supervisor {
     fn reap(&mut self) -> Option<i32> {
         let mut code = None;
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
-            if pid == self.command {
+            if pid == self.command_pid {
                 code = Some(exit_code(status));
             } else if let Some(agent) = &mut self.agent {
                 agent.on_child_exit(pid, exit_code(status));
@@ -235,7 +235,8 @@ impl Supervisor {
         if matches!(self.phase, Phase::Started { .. }) {
             return Some(tree);
         }
-        let has_workers = tree.workers.len() + tree.starting > 0;
+        // `starting` counts the workers that have not finished `init_worker` yet.
+        let has_workers = !tree.workers.is_empty() || tree.starting > 0;
         if has_workers && descendants().any(|pid| pid == tree.master.pid) {
             Some(tree)
         } else {

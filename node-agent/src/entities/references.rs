@@ -151,8 +151,7 @@ fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
 }
 
 /// Describes an entity for the answer. Its tags tell whether kctl or the Kubernetes ingress
-/// controller manages it. In a declarative file, the controller's tags do not count, because the
-/// file may be an export that has them.
+/// controller manages it.
 fn to_reference(
     entity: &Entity,
     names: &BTreeMap<Target<'_>, String>,
@@ -163,18 +162,21 @@ fn to_reference(
         format!("{} {}", target.kind.replace('_', " "), name)
     });
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
-    let tagged = body["tags"]
+    let has_kctl_tag = body["tags"]
         .as_array()
         .is_some_and(|tags| tags.contains(&TAG.into()));
-    pb::Reference {
+    let mut reference = pb::Reference {
         attached_to: attached_to.collect(),
         entity: Some(entity.into()),
-        tagged,
-        from_ingress: !is_in_file && ingress::is_from_controller(&body),
-        delete_command: if is_in_file {
-            String::new()
-        } else {
-            ingress::delete_command(&body).unwrap_or_default()
-        },
+        tagged: has_kctl_tag,
+        from_ingress: false,
+        delete_command: String::new(),
+    };
+    // A declarative file may be an export from a Kong in Kubernetes. It then still has the
+    // controller's tags, although no controller manages its entities.
+    if !is_in_file {
+        reference.from_ingress = ingress::is_from_controller(&body);
+        reference.delete_command = ingress::delete_command(&body).unwrap_or_default();
     }
+    reference
 }

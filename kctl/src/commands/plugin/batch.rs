@@ -21,14 +21,15 @@ use crate::progress::{self, verdict};
 
 const NO_NOTE: &str = "";
 
-/// Words the result for one plugin; see [`finish`].
+/// Words the result for one plugin. The arguments are its name, its operation (`None` if there
+/// was nothing to do), and the leader's note about what is left to do.
 type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> String;
 
-/// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
-/// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
+/// Ends a command: prints the plan of a dry run, prints the ids with `--detach`, or follows all
+/// operations to their end. Fails if one of them fails.
 ///
-/// `describe_success` gets a plugin's name, its operation (`None` if there was nothing to do) and
-/// the leader's note about what is left to do. `describe_many` replaces it if many plugins succeed.
+/// `accepted.operations` has the leader's answer for each of `plugins`, in the same order. If many
+/// plugins succeed, one summary from `describe_many` replaces the texts of `describe_success`.
 pub async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
@@ -37,7 +38,7 @@ pub async fn finish(
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
     describe_many: impl Fn(&[summary::Success<'_>]) -> String,
 ) -> Outcome {
-    let warnings = accepted.operations.iter().flat_map(|part| &part.warnings);
+    let warnings = accepted.operations.iter().flat_map(|answer| &answer.warnings);
     progress::show_warnings(flow.progress, warnings);
     if flow.dry_run {
         return print_plan(ctx, &accepted, plugins, describe_success);
@@ -49,11 +50,11 @@ pub async fn finish(
     let mut unchanged_plugins = Vec::new();
     let mut plugins_and_ids = Vec::new();
     let mut notes_by_id = BTreeMap::new();
-    for (plugin, part) in plugins.iter().zip(&accepted.operations) {
-        match &part.operation {
+    for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
+        match &answer.operation {
             Some(operation) => {
                 plugins_and_ids.push((plugin.clone(), operation.id.clone()));
-                notes_by_id.insert(&operation.id, part.note.as_str());
+                notes_by_id.insert(&operation.id, answer.note.as_str());
             }
             None => unchanged_plugins.push(plugin),
         }
@@ -123,7 +124,7 @@ fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
     let operations: Vec<_> = accepted
         .operations
         .iter()
-        .flat_map(|part| &part.operation)
+        .flat_map(|answer| &answer.operation)
         .collect();
     let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
@@ -146,16 +147,16 @@ fn print_plan(
     ctx.printer
         .print_report(&output, &resource_names(plugins), || {
             let mut text = String::new();
-            for (plugin, part) in plugins.iter().zip(&accepted.operations) {
-                let Some(view) = &part.operation else {
+            for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
+                let Some(view) = &answer.operation else {
                     text += &describe_success(plugin, None, NO_NOTE);
                     continue;
                 };
-                if let Some(preview) = &part.preview {
+                if let Some(preview) = &answer.preview {
                     text += &preview::describe_removal(preview);
                 }
                 text += &operation::describe(&ctx.printer, view);
-                text += &summary::indent_note(&part.note);
+                text += &summary::indent_note(&answer.note);
             }
             text
         })

@@ -1,8 +1,7 @@
 //! Decides when the database migrations of plugins run. They have two phases:
 //!
 //! - `kong migrations up` adds what a new release needs. Each agent runs it before it edits
-//!   kong.conf. Kong's lock makes sure that only one of them changes the database (invariant I5 in
-//!   ARCHITECTURE.md).
+//!   kong.conf. Kong's lock makes sure that only one of them changes the database (invariant I5).
 //! - `kong migrations finish` deletes what only earlier releases needed. The leader asks for it
 //!   after the last node has loaded the new release.
 //!
@@ -44,20 +43,21 @@ impl Kong {
         self.migrate_up(&plugins, conf, cli, environment).await
     }
 
-    /// Returns the plugins that need `kong migrations up`: those that get another release, unless
-    /// they roll back to a fully migrated one. Records each plugin's present release as its
-    /// *rollback target*, so that a later return to it is recognized.
+    /// Returns the plugins that need `kong migrations up`: those that get another release.
+    ///
+    /// A rollback is the exception. When a plugin goes from a fully migrated 1.0 to 2.0, this
+    /// records 1.0 as its *rollback target*. A later return to 1.0 then needs no migration.
     fn choose_plugins_and_record_rollback_targets<'a>(
         &self,
         wanted: &'a WantedPlugins,
         before: &WantedPlugins,
     ) -> Vec<&'a PluginName> {
         // A release is fully migrated only while no `kong migrations finish` is outstanding.
-        let is_running_fully_migrated = !self.state_file.snapshot().migrating;
+        let is_fully_migrated = !self.state_file.snapshot().migrating;
         let mut to_migrate = Vec::new();
         for (plugin, release) in &wanted.listed {
-            let running = before.listed.get(plugin).map(|release| release.digest);
-            if running == Some(release.digest) {
+            let running_digest = before.listed.get(plugin).map(|release| release.digest);
+            if running_digest == Some(release.digest) {
                 continue;
             }
 
@@ -68,7 +68,7 @@ impl Kong {
             }
 
             // The next rollback would return to the release that runs now.
-            if is_running_fully_migrated && let Some(digest) = running {
+            if is_fully_migrated && let Some(digest) = running_digest {
                 rollback_targets.insert(plugin.clone(), digest);
             } else {
                 rollback_targets.remove(plugin);
@@ -107,12 +107,12 @@ impl Kong {
         if !state.migrating || is_editing_conf || failed_recently {
             return Ok(());
         }
-        let Some(proof) = state.proof else {
+        let Some(verification) = state.proof else {
             // The agent has not verified which releases Kong runs.
             return Ok(());
         };
 
-        let result = self.finish(&proof.wanted).await;
+        let result = self.finish(&verification.wanted).await;
         self.changes.migration_facts().finish_failure = match &result {
             Ok(_) => None,
             Err(failure) => Some((Instant::now(), failure.clone())),
@@ -130,6 +130,7 @@ impl Kong {
         let conf = self.read_conf()?;
         let prepared = self.read_prepared()?;
         let tree = self.running_processes()?;
+        // kctl's entry in the Lua path names a directory of links, one to each plugin's release.
         if conf.conf.link_dir(&self.managed_path) != running_plugins.link_dir {
             // Another program has edited kong.conf, so the command would migrate other releases
             // than the running ones.
@@ -221,7 +222,10 @@ impl Kong {
                 .filter(|plugin| has_migrations(plugin, &path, &directory))
                 .collect(),
         };
-        Ok((!migrations.planned.is_empty()).then_some(migrations))
+        if migrations.planned.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(migrations))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Restarts a Kong that cannot or may not be reloaded.
 //!
-//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if
-//! the new one fails.
+//! If the agent has stopped Kong, it also starts it again, even after its own crash. If Kong does
+//! not start with the new list of plugins, the agent starts it with the former list.
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
@@ -27,6 +27,8 @@ impl Kong {
         if !self.must_restart() {
             return Ok(());
         }
+        // `nginx_main_env` names variables that nginx passes to its workers. The agent must know
+        // their values, or the restarted Kong would lack them.
         start_environment::check_can_restart(
             tree,
             prepared.get("nginx_main_env").unwrap_or_default(),
@@ -44,7 +46,7 @@ impl Kong {
         Err(Failure::new(Code::RESTART_IN_FOREGROUND, message))
     }
 
-    /// Stops Kong and starts it with the node's file. If the start fails, Kong is down.
+    /// Stops Kong and starts it with kong.conf. If the start fails, Kong is down.
     pub(super) async fn restart(
         &self,
         cli: &Cli,
@@ -54,7 +56,7 @@ impl Kong {
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
-        // Before 0.9, the file itself names the prefix.
+        // Kong before 0.9 has neither a prepared file nor `-p`: its configuration names the prefix.
         let takes_prefix_option = self.dialect().prepared_file.is_some();
         if takes_prefix_option {
             args.extend(["-p", &*prefix]);
@@ -81,13 +83,13 @@ impl Kong {
         }
 
         let kong_message = output.error_message();
-        let code = if kong_messages::is_about_database(&kong_message) {
+        let fallback_code = if kong_messages::is_about_database(&kong_message) {
             Code::DATABASE_UNREACHABLE
         } else {
             Code::RESTART_FAILED
         };
         Err(Failure::new(
-            kong_messages::load_failure_code(&kong_message, code),
+            kong_messages::load_failure_code(&kong_message, fallback_code),
             output.failure_reason(),
         ))
     }

@@ -77,14 +77,12 @@ impl Kong {
         observation.facts.architecture = Architecture::native_name().into();
         observation.facts.reloads = self.changes.reload_count();
 
-        // The format of kong.conf depends on the version. Without it, only the other sources count.
-        let mut conf_sets_plugins = false;
-        if installed_version.is_some() {
-            match self.observe_conf(&mut observation) {
-                Ok(conf) => conf_sets_plugins = conf.get("plugins").is_some(),
-                Err(failure) => observation.trouble = Some(failure),
-            }
-        }
+        let conf = match installed_version {
+            Some(_) => self.observe_conf(&mut observation),
+            // The format of kong.conf depends on the version, so the file cannot be parsed.
+            None => None,
+        };
+        let conf_sets_plugins = conf.is_some_and(|conf| conf.get("plugins").is_some());
 
         let tree = ProcessTree::of(self.prefix());
         self.observe_processes(tree.as_ref(), &mut observation);
@@ -93,20 +91,15 @@ impl Kong {
             .observe_prepared_and_running(tree.as_ref(), &mut observation)
             .await;
 
-        if tree.is_some()
-            && let Some(names) = &observation.prepared_plugins
-        {
-            observation.facts.plugins = names.join(",");
-            observation.facts.plugins_origin = self.plugins_origin(
-                names,
-                observation.conf_plugins.as_deref(),
-                conf_sets_plugins,
-            );
+        if tree.is_some() {
+            self.observe_plugin_list(conf_sets_plugins, &mut observation);
         }
 
         self.add_warnings(&mut observation);
 
         let tree = tree.map(|tree| self.reread_if_unsettled(tree));
+        // A Kong without an Admin API cannot tell its version, so the agent infers it from the
+        // processes. If Kong should have answered and did not, the agent reports no such guess.
         let may_infer_version = inquiry == Inquiry::Completed;
         self.observe_upgrade(
             tree.as_ref(),
@@ -173,8 +166,20 @@ impl Kong {
         version
     }
 
-    /// Records the settings of kong.conf that kctl edits, and returns the parsed file.
-    fn observe_conf(&self, observation: &mut KongObservation) -> Result<NodeConf, Failure> {
+    /// Returns the parsed kong.conf, or records why it cannot be read.
+    fn observe_conf(&self, observation: &mut KongObservation) -> Option<NodeConf> {
+        match self.try_observe_conf(observation) {
+            Ok(conf) => Some(conf),
+            Err(failure) => {
+                observation.trouble = Some(failure);
+                None
+            }
+        }
+    }
+
+    /// Records the settings of kong.conf that kctl edits. The *link directory* is kctl's entry in
+    /// the Lua path, with a link to each plugin's release.
+    fn try_observe_conf(&self, observation: &mut KongObservation) -> Result<NodeConf, Failure> {
         let conf = self.read_conf()?.conf;
         observation.conf_plugins = Some(conf.plugins()?);
         observation.conf_nginx = Some(conf.nginx());
@@ -244,6 +249,16 @@ impl Kong {
         observation.found_servers = self.find_users_servers(prepared, tree).await;
     }
 
+    /// Reports the prepared list of plugins, and where it is set.
+    fn observe_plugin_list(&self, conf_sets_plugins: bool, observation: &mut KongObservation) {
+        let Some(names) = &observation.prepared_plugins else {
+            return;
+        };
+        let in_file = observation.conf_plugins.as_deref();
+        observation.facts.plugins = names.join(",");
+        observation.facts.plugins_origin = self.plugins_origin(names, in_file, conf_sets_plugins);
+    }
+
     /// Describes for users where the `prepared` list of plugins is set. `in_file` is the list that
     /// kong.conf gives, which is Kong's default unless `file_sets_it`.
     ///
@@ -306,6 +321,7 @@ impl Kong {
                 observation.facts.in_use = names;
             }
             Some(Err(failure)) => observation.warnings.push(failure),
+            // The node has no declarative file.
             None => {}
         }
     }

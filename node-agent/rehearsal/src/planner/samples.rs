@@ -2,8 +2,9 @@
 //!
 //! 1. Put equal configurations into one *group*.
 //! 2. Find a first route for each group.
-//! 3. If the limit leaves room, find further routes, on which a group meets other plugins.
+//! 3. If the limit leaves room, find further routes that have a different set of other plugins.
 //!
+//! A group's routes are looked up in its *places*: routes or services that it may apply to.
 //! A configuration that no sample stands for becomes a *gap* in the report.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -29,8 +30,8 @@ pub struct Choice {
     pub plugin: PluginName,
     pub route: Route,
     pub consumer_id: Option<String>,
-    /// The size of its group for the group's first sample, and 0 for further ones. So each
-    /// configuration counts once.
+    /// How many configurations the sample stands for. A group's first sample stands for all of the
+    /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
 }
 
@@ -102,8 +103,7 @@ async fn find_first_routes<'a>(
     Ok(searches)
 }
 
-/// Shares the remaining room evenly among the searches that have *places* left: routes or services
-/// in which they have not looked yet.
+/// Shares the remaining room evenly among the searches that have places left.
 async fn find_further_routes<'a>(
     lookup: &Lookup<'a>,
     searches: &mut [Search<'a>],
@@ -152,7 +152,7 @@ struct Search<'a> {
     routes: Vec<(&'a Config, Route)>,
     /// The sets of plugins on these routes.
     plugin_sets: BTreeSet<BTreeSet<&'a str>>,
-    /// Why the last place without a route had none.
+    /// Why the most recent unsuccessful lookup found no route.
     last_obstacle: Reason,
 }
 

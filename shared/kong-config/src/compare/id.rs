@@ -17,25 +17,24 @@ pub fn named_id(kind: &str, name: &str) -> String {
     .to_string()
 }
 
-/// The id that a Kong without a database gives to a plugin with this scope (ids of the objects). So
-/// an entity has the same id in every Kong, with and without a database. `is_taken`: ids that other
-/// entities have.
+/// The id that a Kong without a database gives to a plugin entity. kctl uses it with a database
+/// too, so that an entity has the same id in every Kong.
+///
+/// `scope` usually has ids, which are hashed as written. `is_taken` tells whether another entity
+/// already has an id.
 pub fn derived_id(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {
     let namespace = Uuid::new_v5(&KONG_NAMESPACE, b"plugins");
-    let id = |part: &Option<String>| part.clone().unwrap_or_default();
-    let mut key = format!(
-        "plugins:*:{plugin}:{}:{}:{}",
-        id(&scope.route),
-        id(&scope.service),
-        id(&scope.consumer)
-    );
-    // Kong without Enterprise has no consumer groups, so there is no such part in its formula.
+    let route = scope.route.as_deref().unwrap_or_default();
+    let service = scope.service.as_deref().unwrap_or_default();
+    let consumer = scope.consumer.as_deref().unwrap_or_default();
+    let mut key = format!("plugins:*:{plugin}:{route}:{service}:{consumer}");
+    // Only Kong Enterprise has consumer groups, so a key without one has no empty part for it.
     if let Some(group) = &scope.consumer_group {
         key = format!("{key}:{group}");
     }
     let mut id = Uuid::new_v5(&namespace, key.as_bytes());
-    // An entity keeps its id when a person moves it to another scope. Then its old scope needs
-    // another id.
+    // An entity keeps its id when a person moves it to another scope. A new entity in the old
+    // scope then finds its id taken, so hash again until an id is free.
     while is_taken(&id.to_string()) {
         id = Uuid::new_v5(&namespace, id.as_bytes());
     }

@@ -82,6 +82,7 @@ impl Edit {
         let withdrawn_plugins: BTreeSet<_> = self.withdraw.values().collect();
         differences.retain(|difference| {
             let Some(plugin) = &difference.plugin else {
+                // An edit changes only plugins, so a difference in another entity is not planned.
                 return true;
             };
             let is_removed = difference.kind == DifferenceKind::OnlyRunning
@@ -112,7 +113,8 @@ impl Edit {
         for entry in &self.put {
             let parents = find_parents(document, &entities, entry)?;
             let schema = self.schemas.get(&entry.name);
-            let same_scope = rows_by_scope.get(&(Some(entry.name.as_str()), parents.clone()));
+            let plugin_and_parents = (Some(entry.name.as_str()), parents.clone());
+            let same_scope = rows_by_scope.get(&plugin_and_parents);
             let old_row = same_scope.and_then(|rows| self.choose_row(entry, rows, &put_ids));
 
             if let Some(old_row) = old_row {
@@ -153,12 +155,12 @@ impl Edit {
             .or(rows.first().copied())
     }
 
-    /// Whether this edit rewrites, deletes or withdraws the row.
+    /// Whether the row must not stay as it is. That includes a row whose id is in `put`: if its
+    /// entry has moved to another scope, the entry gets a new row and the old one must go.
     fn is_obsolete(&self, row: &Entity, put_ids: &BTreeSet<&String>) -> bool {
         let Some(id) = &row.id else { return false };
-        put_ids.contains(id)
-            || self.delete.contains(id)
-            || (self.withdraw.contains_key(id) && has_tag(row.fields))
+        let is_withdrawn = self.withdraw.contains_key(id) && has_tag(row.fields);
+        put_ids.contains(id) || self.delete.contains(id) || is_withdrawn
     }
 
     /// Whether `entry` may overwrite a row of the same plugin and scope. A new entry must not
@@ -200,7 +202,8 @@ fn contains_id(ids: &BTreeSet<String>, id: Option<&String>) -> bool {
 fn group_by_scope<'a>(entities: &'a Entities<'a>) -> RowsByScope<'a> {
     let mut rows: RowsByScope<'a> = HashMap::new();
     for row in entities.plugins() {
-        rows.entry((row.key(), row.parents.clone()))
+        let plugin_name = row.key();
+        rows.entry((plugin_name, row.parents.clone()))
             .or_default()
             .push(row);
     }
@@ -286,7 +289,7 @@ fn build_row(
         if Some(position) == nested_in {
             entry.scope.set(part, None);
         } else if let Some(reference) = parent.text("id").or(parent.key()) {
-            // Prefer the id, so that the reference survives a rename of the parent.
+            // Prefer the id to the name, so that the reference survives a rename of the parent.
             entry.scope.set(part, Some(reference.to_owned()));
         }
     }

@@ -1,5 +1,8 @@
 //! Read-only queries on the [`Tree`] of a plugin's sources: where its rockspecs are, which files
 //! may be a plugin's, and how paths relate. A path is relative to the tree's root, which is `""`.
+//!
+//! The tree is in memory. It has the bytes of a file (`Body::Kept`) unless the file is too large or
+//! cannot belong to a plugin.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,12 +13,12 @@ use crate::path;
 use crate::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 
-/// How many rockspecs of a directory are run: the newest ones by name, since repositories keep
-/// those of old versions.
+/// Most rockspecs that are evaluated in one directory. Repositories keep those of old versions, so
+/// the newest ones are chosen.
 pub(crate) const MAX_ROCKSPECS: usize = 16;
-/// How many are run in all: a repository of many plugins has one for each.
+/// Most rockspecs that are evaluated in all. A repository of many plugins has one for each.
 const MAX_ALL_ROCKSPECS: usize = 64;
-/// In how many directories beside a rockspec its sources are looked for.
+/// Most subdirectories that are searched for the sources of a rockspec.
 const MAX_BASES: usize = 16;
 
 /// Knows which parts of a tree may hold a plugin: not hidden files, tests or vendored trees.
@@ -197,10 +200,14 @@ pub(super) fn have_same_files(tree: &Tree, one: &str, other: &str) -> bool {
     files(one).count() == files(other).count()
         && files(one)
             .zip(files(other))
-            .all(|(a, b)| match (a.node, b.node) {
-                (Node::File(Body::Kept(a_bytes)), Node::File(Body::Kept(b_bytes))) => {
-                    a.relative == b.relative && a_bytes == b_bytes
-                }
-                _ => false,
-            })
+            .all(|(a, b)| is_same_file(&a, &b))
+}
+
+fn is_same_file(a: &Descendant<'_>, b: &Descendant<'_>) -> bool {
+    match (a.node, b.node) {
+        (Node::File(Body::Kept(a_bytes)), Node::File(Body::Kept(b_bytes))) => {
+            a.relative == b.relative && a_bytes == b_bytes
+        }
+        _ => false,
+    }
 }

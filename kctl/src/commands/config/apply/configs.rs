@@ -63,6 +63,7 @@ enum Review {
     StillValid {
         fingerprint: String,
     },
+    /// A change is due that the plan has not shown.
     Outdated,
 }
 
@@ -90,7 +91,8 @@ pub(super) async fn write_planned_configs(
             }
             Some(fingerprint)
         }
-        Review::Outdated if args.plan.is_some() => {
+        Review::Outdated if applies_saved_plan(args) => {
+            // `outdated` completes this sentence.
             let what_changed = "the plugins are installed, but their configurations in Kong";
             return Err(outdated(what_changed).into());
         }
@@ -98,6 +100,10 @@ pub(super) async fn write_planned_configs(
         Review::Outdated | Review::Skipped => None,
     };
     write_configs(ctx, &files, &flow, args, fingerprint).await
+}
+
+fn applies_saved_plan(args: &ApplyArgs) -> bool {
+    args.plan.is_some()
 }
 
 /// Keeps `--prune` from deleting the configurations of the plugins in `removals`, by replacing it
@@ -125,7 +131,7 @@ async fn check_review(
     plan: &Plan,
     args: &ApplyArgs,
 ) -> Outcome<Review> {
-    if args.flow.yes && args.plan.is_none() {
+    if args.flow.yes && !applies_saved_plan(args) {
         return Ok(Review::Skipped);
     }
     let comparison = compare(ctx, &files.request).await?;
@@ -133,7 +139,9 @@ async fn check_review(
         .changes
         .iter()
         .filter(|change| !plan.deferred.contains(&change.plugin));
-    if covers(&plan.changes, &plan.report.installs, due_changes) {
+    // A change counts as reviewed if the plan has shown it, or if it follows from a new release.
+    let are_all_reviewed = covers(&plan.changes, &plan.report.installs, due_changes);
+    if are_all_reviewed {
         Ok(Review::StillValid {
             fingerprint: comparison.fingerprint,
         })

@@ -2,9 +2,14 @@
 //! counted twice.
 //!
 //! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
-//! them. A *batch* has the responses of one route and period. [`Lack`] is what the log does not show.
-//! A log without hosts counts routes that differ only by host as one *group*, and [`Handover`] then
-//! chooses the source for each group.
+//! them. A *batch* has the responses of one route and period. The source depends on what the log
+//! does not show, its [`Lack`]:
+//!
+//! - `Nothing`: only the log is used.
+//! - `Hosts`: the log counts routes that differ only by host as one *group*. [`Handover`] chooses
+//!   the source for each group.
+//! - `Paths`: usable metrics give the responses by route, and the log gives the node's totals.
+//! - `Statuses`: usable metrics give both.
 
 use kctl_agent_core::gateway::{Answers, TrafficSample};
 use kctl_shared::time::Timestamp;
@@ -17,7 +22,8 @@ use crate::traffic::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
 use crate::traffic::upstreams::{FailureCounts, Source};
 
 impl Sources {
-    /// Adds the responses to `sample` twice: as the node's totals by status, and by route.
+    /// Adds the responses to both parts of `sample`: the node's totals by status (`counts`), and
+    /// the responses by route (`answers`).
     pub(super) fn add_responses(
         &mut self,
         inputs: Inputs,
@@ -34,13 +40,13 @@ impl Sources {
             .is_some_and(|scrape| scrape.is_during_change);
 
         let logged = self.prepare_lines(inputs.lines.batches, failures, now);
-        let mut scraped = Vec::new();
-        if lack == Lack::Nothing {
+        let mut scraped = if lack == Lack::Nothing {
             self.metrics = Metrics::default();
+            Vec::new()
         } else {
             self.metrics.record_requests(sample.counts.requests);
-            scraped = self.prepare_scrape(inputs.scrape, failures, routes, now);
-        }
+            self.prepare_scrape(inputs.scrape, failures, routes, now)
+        };
 
         // After a switch to the metrics, drop the responses that the log has already given.
         let prefers_metrics = self.prefers_metrics(lack);
@@ -59,6 +65,7 @@ impl Sources {
 
         let batches = self.merge_by_route(logged, scraped, lack, routes, now);
         if lack == Lack::Hosts && has_scrape {
+            // With the new scrape, choose the source of each group for the next samples.
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
         }
@@ -67,7 +74,8 @@ impl Sources {
 
     /// Adds the statuses of the agent's own requests through the proxy, which are in no batch.
     fn add_probe_statuses(&self, probes: Counts, sample: &mut TrafficSample) {
-        // Requests that are counted from a buffered log exclude the probes, so the statuses do too.
+        // With a buffered log, the sample's number of requests leaves out the probes. The statuses
+        // must match that number.
         if !self.is_buffered() {
             sample.counts += Counts {
                 requests: 0,
@@ -85,15 +93,17 @@ impl Sources {
         routes: &impl RouteLookup,
         now: Timestamp,
     ) -> Vec<Batch> {
-        let has_lost_metrics =
-            self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
-        if lack != Lack::Hosts || has_lost_metrics {
-            self.handover = Handover::default();
-        }
-
         if lack == Lack::Hosts {
+            let has_lost_metrics =
+                self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
+            if has_lost_metrics {
+                // All groups return to the log.
+                self.handover = Handover::default();
+            }
             return self.handover.merge(logged, scraped, now);
         }
+
+        self.handover = Handover::default();
         if self.prefers_metrics(lack) {
             self.drop_scraped_routes(&mut logged, routes);
             logged.extend(scraped);
@@ -108,7 +118,8 @@ impl Sources {
                 .route
                 .is_some_and(|key| !self.metrics.routes.contains(&key))
         });
-        // Listing the groups is costly, and usually no line is left.
+        // Also drop the lines of each group whose routes all have counters. Listing the groups is
+        // costly, so skip this in the usual case that no line is left.
         if !logged.is_empty() {
             let scraped = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
             logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
@@ -119,8 +130,8 @@ impl Sources {
     /// release may have sent them.
     pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
         batches.retain(|batch| batch.counts.answers() > 0 && !self.may_span_reload(batch));
-        // This appends to the sample's answers, but in the memory of the batches, which can be
-        // thousands.
+        // There can be thousands of batches. So reuse their allocation, and insert the sample's
+        // earlier answers at its front.
         let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
         answers.splice(..0, sample.answers.drain(..));
         sample.answers = answers;
@@ -132,7 +143,8 @@ impl Sources {
             .is_some_and(|period| self.reloads.may_fall_into(period))
     }
 
-    /// Gives buffered lines without a time an estimated one, and blames upstreams for their 5xx.
+    /// Estimates the period of buffered lines that have none. Then marks the 5xx responses that
+    /// upstreams have caused, according to the `failures` in the error log.
     fn prepare_lines(
         &mut self,
         mut batches: Vec<Batch>,
@@ -152,7 +164,8 @@ impl Sources {
         batches
     }
 
-    /// Turns a scrape into the responses since the previous one, and blames upstreams for theirs.
+    /// Turns a scrape into the responses since the previous one, and marks the 5xx responses
+    /// that upstreams have caused.
     fn prepare_scrape(
         &mut self,
         scrape: Option<Scrape>,
@@ -175,17 +188,16 @@ impl Sources {
         batches
     }
 
-    /// The statuses for the node's timeline, which has no place for those from before a reload.
+    /// Sums the statuses for the node's totals. Skips batches from before the latest reload.
     fn sum_statuses(&self, batches: &[Batch]) -> Counts {
-        let present = batches.iter().filter(|batch| {
-            batch
-                .period
-                .is_none_or(|period| self.reloads.is_after_latest(period))
+        let since_reload = batches.iter().filter(|batch| match batch.period {
+            Some(period) => self.reloads.is_after_latest(period),
+            None => true,
         });
         Counts {
             // The sample has its number of requests already.
             requests: 0,
-            ..present.map(|batch| Counts::from(batch.counts)).sum()
+            ..since_reload.map(|batch| Counts::from(batch.counts)).sum()
         }
     }
 }

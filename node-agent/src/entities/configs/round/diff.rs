@@ -4,13 +4,14 @@
 //! The *set* has the wanted configurations, one *entry* each. The leader's *task* names their
 //! version, the *revision*, and says what the agent may overwrite. A difference that the revision
 //! did not cause is *drift*. The plugins in `task.except` are being removed or are not installed,
-//! and are skipped.
+//! and are skipped. An entry is *unusable* if it cannot be compared, for example because its route
+//! is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, compare_usable};
+use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, RequiredData, compare_usable};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::Secrets;
@@ -70,12 +71,13 @@ impl ConfigWorker {
             .cloned()
             .collect();
 
-        // A Kong without a database gets all usable entries in one edit of its file.
+        // A Kong without a database gets all entries in one edit of its file. For an unusable or
+        // refused entry, the file keeps what it has.
         let edit = if kong.declarative {
             let compared_ids: BTreeSet<&str> =
                 comparison.ids.values().map(String::as_str).collect();
-            let is_usable = |id: &str| compared_ids.contains(id) && !refused.contains_key(id);
-            Some(set.build_edit(&kong, &task.except, is_usable))
+            let is_writable = |id: &str| compared_ids.contains(id) && !refused.contains_key(id);
+            Some(set.build_edit(&kong, &task.except, is_writable))
         } else {
             None
         };
@@ -98,11 +100,11 @@ impl ConfigWorker {
         set: &ConfigSet,
         spec: &NodeSpec,
     ) -> Result<KongSnapshot, Failure> {
-        let required_data = set
+        let entries = set
             .entries
             .iter()
-            .filter(|entry| !task.except.contains(&entry.name))
-            .collect();
+            .filter(|entry| !task.except.contains(&entry.name));
+        let required_data = RequiredData::from_iter(entries);
         let mut kong = self.gateway.configuration(&required_data).await?;
         kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
@@ -135,8 +137,8 @@ fn only_sets_new_fields(change: &Change, former: &Schema) -> bool {
     change.action == Action::Update && change.fields.iter().all(|field| is_new(&field.path))
 }
 
-/// Compares the entries of the set with Kong's entities. Skips the *unusable* entries, such as one
-/// for a route that is gone, and returns their problems by their index in the set.
+/// Compares the entries of the set with Kong's entities. Skips the unusable entries, and returns
+/// their problems by their index in the set.
 fn compare_entries(
     task: &ConfigTask,
     set: &ConfigSet,
@@ -153,7 +155,7 @@ fn compare_entries(
         .filter(|(_, entry)| !task.except.contains(&entry.name))
         .collect();
 
-    // Every entry, from the first one on, may be skipped if it has a problem.
+    // `compare_usable` skips unusable entries only from this index on. Here it may skip any.
     let first_skippable = 0;
     let adopt_foreign_entities = false;
     let (mut comparison, unusable) = compare_usable(

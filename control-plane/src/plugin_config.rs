@@ -39,13 +39,17 @@ pub fn to_message(entry: &Entry) -> PluginConfig {
 /// # Errors
 /// `INVALID_REQUEST` when `config` or `ordering` is not JSON.
 pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
-    let invalid = |field: &str, why: &dyn std::fmt::Display| {
-        let message = format!("{field} of a configuration of {}: {why}", config.plugin);
-        Fault::new(Code::INVALID_REQUEST, message).hint("send a JSON object")
+    let plugin = &config.plugin;
+    let fields = match parse_json(plugin, "config", &config.config)? {
+        Value::Null => Map::new(),
+        // Lua has one value for an empty list and an empty object, so accept both spellings.
+        Value::Array(list) if list.is_empty() => Map::new(),
+        Value::Object(fields) => fields,
+        _ => return Err(invalid_field(plugin, "config", "not an object")),
     };
-    let parse_json = |field: &str, text: &str| match text {
-        "" => Ok(Value::Null),
-        text => serde_json::from_str::<Value>(text).map_err(|e| invalid(field, &e)),
+    let ordering = match parse_json(plugin, "ordering", &config.ordering)? {
+        Value::Null => None,
+        ordering => Some(ordering),
     };
 
     Ok(Entry {
@@ -58,19 +62,26 @@ pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
             consumer_group: non_empty(&config.consumer_group),
         },
         instance_name: non_empty(&config.instance_name),
-        config: match parse_json("config", &config.config)? {
-            Value::Null => Map::new().into(),
-            // Lua has one value for an empty list and an empty object, so accept both spellings.
-            Value::Array(list) if list.is_empty() => Map::new().into(),
-            Value::Object(fields) => fields.into(),
-            _ => return Err(invalid("config", &"not an object")),
-        },
+        config: fields.into(),
         enabled: config.enabled.unwrap_or(true),
         protocols: (!config.protocols.is_empty())
             .then(|| config.protocols.iter().cloned().collect()),
         tags: config.tags.iter().cloned().collect(),
-        ordering: Some(parse_json("ordering", &config.ordering)?).filter(|value| !value.is_null()),
+        ordering,
     })
+}
+
+/// Parses the text of a field. An empty text is `null`.
+fn parse_json(plugin: &str, field: &str, text: &str) -> Result<Value, Fault> {
+    if text.is_empty() {
+        return Ok(Value::Null);
+    }
+    serde_json::from_str(text).map_err(|error| invalid_field(plugin, field, &error.to_string()))
+}
+
+fn invalid_field(plugin: &str, field: &str, why: &str) -> Fault {
+    let message = format!("{field} of a configuration of {plugin}: {why}");
+    Fault::new(Code::INVALID_REQUEST, message).hint("send a JSON object")
 }
 
 fn or_empty(text: &Option<String>) -> String {

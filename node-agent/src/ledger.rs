@@ -277,6 +277,7 @@ mod tests {
             secrets: [("a".into(), ["config.key".into()].into())].into(),
             ..spec(7)
         };
+        // The old agent got the same generation, without the fields that it did not know.
         let record = LedgerState {
             spec: Some(whole.clone().at_level(Level::ONE)),
             ..LedgerState::default()
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn fences_survive_restarts() {
+    fn the_nonce_and_the_accepted_spec_survive_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(
@@ -377,6 +378,8 @@ mod tests {
         );
     }
 
+    /// A cluster gets a new *epoch* when it is restored from a backup. Once a user has approved the
+    /// move of a node, its spec names the former epoch in `supersedes`.
     #[test]
     fn another_epoch_is_followed_only_after_approval() {
         let dir = tempfile::tempdir().unwrap();
@@ -406,7 +409,8 @@ mod tests {
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
         }
 
-        // The node follows such a spec, and holds its plugin.
+        // The node accepts an approved spec. But the backup may be out of date, so the plugin is
+        // *held*: the agent leaves it unchanged.
         let other = NodeSpec {
             epoch: 2,
             supersedes: Some(1),
@@ -428,7 +432,7 @@ mod tests {
         };
         later.plugins.values_mut().for_each(|p| p.grant.index = 8);
         assert!(ledger.accept(later.clone()).unwrap());
-        assert_eq!(ledger.record().held.len(), 1, "it wants the same");
+        assert_eq!(ledger.record().held.len(), 1, "the release is the same");
         later.generation = 9;
         later
             .plugins

@@ -1,10 +1,10 @@
 //! The state machine: applies committed entries to the replicated state and writes snapshots of it.
 //!
 //! The state is in memory. The disk has only the newest snapshot. After a restart, the entries
-//! behind it are applied again, so the log may be purged only up to a synced snapshot.
+//! after it are applied again, so the log may be purged only up to a synced snapshot.
 //!
-//! The *epoch* is a number that distinguishes a restored cluster from the original. A *spec* is the
-//! desired state of a node, which its agent gets through a *session* with a member.
+//! The *epoch* is a number that distinguishes a restored cluster from the original. A *session* is
+//! the stream through which a member sends an agent the desired state of its node.
 
 mod agent_updates;
 mod snapshots;
@@ -48,11 +48,11 @@ fn removed_fault() -> Fault {
     )
 }
 
-/// The data behind the lock of a [`StateMachine`].
+/// The result of all entries so far. A [`StateMachine`] keeps it behind its lock.
 #[derive(Debug, Default)]
-struct Machine {
+struct AppliedState {
     state: ClusterState,
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
 }
 
@@ -64,10 +64,10 @@ struct AppliedEntry {
     concerns_agents: bool,
 }
 
-impl Machine {
+impl AppliedState {
     fn apply_entry(&mut self, entry: Entry) -> io::Result<AppliedEntry> {
         let index = entry.log_id.index;
-        self.applied = Some(entry.log_id);
+        self.last_applied = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Blank => Ok(AppliedEntry::default()),
             EntryPayload::Normal(batch) => Ok(self.apply_commands(index, batch.take()?)),
@@ -132,19 +132,19 @@ impl Machine {
 /// Cheap to clone; all clones share one machine.
 #[derive(Clone)]
 pub(super) struct StateMachine {
-    machine: Arc<RwLock<Machine>>,
+    machine: Arc<RwLock<AppliedState>>,
     disk: Arc<dyn Disk>,
     /// Held while a snapshot is written or read, because building, receiving and sending one may
     /// overlap.
     snapshot_lock: Arc<Mutex<()>>,
-    applied: watch::Sender<u64>,
+    applied_index: watch::Sender<u64>,
     agent_updates: watch::Sender<AgentUpdates>,
 }
 
 /// Reads the epoch of a machine without keeping the machine or its disk open, because a connection
 /// may outlive the member.
 #[derive(Clone)]
-pub(super) struct EpochReader(Weak<RwLock<Machine>>);
+pub(super) struct EpochReader(Weak<RwLock<AppliedState>>);
 
 impl EpochReader {
     /// Like [`StateMachine::epoch`]; 0 if the machine was dropped.
@@ -153,9 +153,9 @@ impl EpochReader {
     }
 }
 
-fn epoch(machine: &RwLock<Machine>) -> u64 {
+fn epoch(machine: &RwLock<AppliedState>) -> u64 {
     let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
-    if machine.applied.is_some() {
+    if machine.last_applied.is_some() {
         machine.state.epoch
     } else {
         NO_EPOCH
@@ -166,22 +166,22 @@ impl StateMachine {
     /// # Errors
     /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
-        let mut machine = Machine::default();
+        let mut machine = AppliedState::default();
         let newest = snapshots::load(&*disk).map_err(|e| corrupt(path, e))?;
         if let Some((head, body)) = newest {
             machine.state = ClusterState::decoded(&body).map_err(|e| unreadable(path, &e))?;
-            machine.applied = head.meta.last_log_id;
+            machine.last_applied = head.meta.last_log_id;
             machine.membership = head.meta.last_membership;
         }
-        let index = machine.applied.map_or(0, |id| id.index);
+        let index = machine.last_applied.map_or(0, |id| id.index);
         let agent_updates = AgentUpdates::new(index, &machine.state, &machine.membership);
-        let applied = watch::Sender::new(index);
+        let applied_index = watch::Sender::new(index);
         let agent_updates = watch::Sender::new(agent_updates);
         Ok(Self {
             machine: Arc::new(RwLock::new(machine)),
             disk,
             snapshot_lock: Arc::default(),
-            applied,
+            applied_index,
             agent_updates,
         })
     }
@@ -199,14 +199,14 @@ impl StateMachine {
     pub(super) fn capture(&self) -> StateAtIndex {
         let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
         StateAtIndex {
-            index: machine.applied.map_or(0, |id| id.index),
+            index: machine.last_applied.map_or(0, |id| id.index),
             state: machine.state.clone(),
         }
     }
 
     /// The last entry in the state. At a start, that is the last entry of the snapshot.
     pub(super) fn last_applied(&self) -> Option<LogId> {
-        self.with_machine(|machine| machine.applied)
+        self.with_machine(|machine| machine.last_applied)
     }
 
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
@@ -249,14 +249,14 @@ impl StateMachine {
     }
 
     pub(super) fn watch_applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
+        self.applied_index.subscribe()
     }
 
     pub(super) fn watch_agent_updates(&self) -> watch::Receiver<AgentUpdates> {
         self.agent_updates.subscribe()
     }
 
-    fn with_machine<R>(&self, edit: impl FnOnce(&mut Machine) -> R) -> R {
+    fn with_machine<R>(&self, edit: impl FnOnce(&mut AppliedState) -> R) -> R {
         edit(&mut self.machine.write().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -275,7 +275,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.with_machine(|machine| (machine.applied, machine.membership.clone())))
+        Ok(self.with_machine(|machine| (machine.last_applied, machine.membership.clone())))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -290,7 +290,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(responder) = responder {
                 responder.send(applied.outcomes);
             }
-            self.applied.send_replace(index);
+            self.applied_index.send_replace(index);
             if applied.concerns_agents {
                 let latest = self.with_machine(|machine| {
                     AgentUpdates::new(index, &machine.state, &machine.membership)
@@ -314,14 +314,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = ClusterState::decoded(&snapshot)?;
         self.save_snapshot(meta, &snapshot)?;
         self.with_machine(|machine| {
-            *machine = Machine {
+            *machine = AppliedState {
                 state,
-                applied: meta.last_log_id,
+                last_applied: meta.last_log_id,
                 membership: meta.last_membership.clone(),
             }
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        self.applied.send_replace(index);
+        self.applied_index.send_replace(index);
         let latest = self
             .with_machine(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
         self.agent_updates.send_replace(latest);
@@ -349,7 +349,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         let (meta, state) = {
             let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
             let meta = SnapshotMeta {
-                last_log_id: machine.applied,
+                last_log_id: machine.last_applied,
                 last_membership: machine.membership.clone(),
             };
             (meta, machine.state.clone())

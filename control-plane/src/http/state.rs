@@ -1,4 +1,7 @@
-//! What the HTTP handlers know of their member.
+//! The state that the HTTP handlers of one control-plane member share.
+//!
+//! The *view* ([`StatusView`]) is the cluster's status, as `kctl status` shows it. Handlers get it
+//! from a channel, and read other data through [`MemberReads`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,8 +44,8 @@ pub trait MemberReads: Send + Sync {
     /// At most `limit` ended operations of a group (`None`: all groups), newest first.
     fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
 
-    /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other
-    /// node.
+    /// The newest operations, running or ended, of a node (`None`: all). To keep them small,
+    /// their steps leave out the results of other nodes.
     fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
 
     /// An operation, running or ended.
@@ -65,7 +68,7 @@ pub trait MemberReads: Send + Sync {
 #[derive(Clone)]
 pub struct HttpState {
     pub views: watch::Receiver<Arc<StatusView>>,
-    /// The gRPC services of this member, behind their access table. A follower forwards calls to
+    /// The gRPC services of this member, with their permission checks. A follower forwards calls to
     /// the leader.
     pub grpc: Routes,
     /// Id of the member that answers.

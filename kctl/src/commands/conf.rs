@@ -79,29 +79,19 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
 }
 
 /// Applies `change` to the file and prints the difference. `verb` is the subcommand, for hints.
-fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, change: ConfChange) -> Outcome {
+fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, mut change: ConfChange) -> Outcome {
     let args = &edit_args.file;
-    let dry_run = edit_args.dry_run;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);
-    let file = read(
-        args,
-        grammar,
-        &format!("{verb} {}", edit_args.names.join(" ")),
-    )?;
+    let subcommand = format!("{verb} {}", edit_args.names.join(" "));
+    let file = read(args, grammar, &subcommand)?;
     ignored_lines::ensure_list_is_read(args, &file.conf, plugins_key(grammar))?;
     names::ensure_not_only_bundled(args, &file.conf, &change.remove)?;
 
-    // An agent may have added a directory below /opt/kctl to `lua_package_path`. The editor removes
-    // that entry unless the change names it as `link_dir`, so pass the present one along.
-    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
-    let change = ConfChange {
-        link_dir: file.conf.link_dir(&managed_path),
-        ..change
-    };
-    let text = file.conf.edit(&change, &managed_path).map_err(to_error)?;
+    let text = edit_keeping_lua_path(&file.conf, &mut change).map_err(to_error)?;
     let changed = text != file.text;
-    if changed && !dry_run {
+    let should_write = changed && !edit_args.dry_run;
+    if should_write {
         file.replace(&text).map_err(to_error)?;
     }
 
@@ -118,7 +108,7 @@ fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, change: ConfCha
         key: plugins_key(grammar),
         plugins: new_conf.plugins().map_err(to_error)?,
         changed,
-        written: changed && !dry_run,
+        written: should_write,
         diff: line_diff::diff(
             &String::from_utf8_lossy(&file.text),
             &String::from_utf8_lossy(&text),
@@ -128,6 +118,16 @@ fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, change: ConfCha
 
     warn(&output.warnings);
     printer.print_value(&output, &output.conf, || describe_edit(&output))
+}
+
+/// Returns the new text of the file.
+///
+/// An agent may have added a directory below /opt/kctl to `lua_package_path`. The editor removes
+/// that entry unless the change names it as `link_dir`, so this adds it to the change.
+fn edit_keeping_lua_path(conf: &NodeConf, change: &mut ConfChange) -> Result<Vec<u8>, Failure> {
+    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
+    change.link_dir = conf.link_dir(&managed_path);
+    conf.edit(change, &managed_path)
 }
 
 fn describe_edit(output: &ConfEditOutput) -> String {

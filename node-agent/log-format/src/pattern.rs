@@ -65,13 +65,16 @@ enum End {
 
 impl End {
     fn of(syntax: Syntax, separator: &str, escape: Escape, is_last: bool) -> Self {
-        if escape != Escape::None
+        let are_values_escaped = escape != Escape::None;
+        if are_values_escaped
             && let Some(offset) = separator.find(ANCHORS)
         {
             return Self::BeforeAnchor(offset);
         }
         let is_longest = match separator.bytes().next() {
+            // In `$pid|`, the value must take all digits, or `|` would not come next.
             Some(next_byte) => syntax.is_longest_before(next_byte),
+            // No separator follows. In `$host$request_uri`, the host takes all that it can.
             None => is_last || syntax.is_greedy(),
         };
         if is_longest {
@@ -95,6 +98,7 @@ impl Field {
             let is_free = |syntax| matches!(syntax, Syntax::Text | Syntax::Word | Syntax::Words);
             return is_free(self.syntax) && is_free(next);
         }
+        // Such as `$http_x|$http_y`, where either value may contain the separator.
         self.syntax == Syntax::Text && next == Syntax::Text && !self.has_anchor()
     }
 }
@@ -166,14 +170,17 @@ impl Pattern {
         let anchor = match self.escape {
             Escape::Default => anchors.next(),
             // JSON keeps a quotation mark in a value, with a backslash before it.
-            Escape::Json => anchors.find(|at| {
-                let backslashes = text[..*at].iter().rev().take_while(|byte| **byte == b'\\');
-                backslashes.count() % 2 == 0
-            }),
+            Escape::Json => anchors.find(|at| !ends_with_escaping_backslash(&text[..*at])),
             Escape::None => None,
         };
         anchor.unwrap_or(text.len())
     }
+}
+
+/// Backslashes escape each other in pairs, so only an odd one escapes the next character.
+fn ends_with_escaping_backslash(text: &[u8]) -> bool {
+    let backslashes = text.iter().rev().take_while(|byte| **byte == b'\\');
+    backslashes.count() % 2 == 1
 }
 
 /// Removes the fields that need no search. After the last slot and the next anchor, it does not

@@ -2,7 +2,8 @@
 //!
 //! A *rehearsal* sends the same requests through the former and the new release, in temporary
 //! (*scratch*) Kongs. It is part of the *preflight*, the step that tests a release before any node
-//! loads it. A *dry run* is an operation that only rehearses.
+//! loads it. A *dry run* is an operation that only rehearses. The operations of one command form a
+//! *batch*, and are *siblings*. With a *hold*, a user stops all changes of a node or a group.
 //!
 //! If the node drops out, another one takes over. If none can, the upgrade goes on, and its report
 //! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
@@ -37,10 +38,10 @@ pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<
     if !rehearsal_in(round, step)?.needs_node(step) {
         return None;
     }
-    let must_wait = batch::check_siblings_caught_up(round, step).is_some()
-        || limits::check_group_open(round, step.kind).is_some()
-        || find_unheard_node(round, step).is_some();
-    if must_wait {
+    // These checks return a reason to wait, if there is one.
+    let reason_to_wait = batch::check_siblings_caught_up(round, step)
+        .or_else(|| limits::check_group_open(round, step.kind));
+    if reason_to_wait.is_some() || find_unheard_node(round, step).is_some() {
         return None;
     }
     let node = choose_in_step(round, step).ok()?;
@@ -79,7 +80,8 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
         let report = rehearsal_in(round, step)?.report()?;
         describe_failure(&operation.plugin, report)?
     };
-    if step.has_open_nodes() {
+    let awaits_verdicts = step.has_open_nodes();
+    if awaits_verdicts {
         return None;
     }
     let failed_node = None;
@@ -135,7 +137,7 @@ pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
     is_expected && operation.rehearsal.is_none()
 }
 
-/// Notes a missing rehearsal in the `summary` of the preflight, which every level can store.
+/// Notes a missing rehearsal in the `summary` of the preflight, which older members store too.
 pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String) -> String {
     if step.kind == StepKind::Preflight && began_before_members_could_rehearse(operation) {
         format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
@@ -144,7 +146,7 @@ pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String
     }
 }
 
-/// Keeps the barrier closed until there is a report. All nodes have their verdicts by now.
+/// Keeps the step from ending until there is a report. All nodes have their verdicts by now.
 pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let Some(rehearsal) = rehearsal_in(round, step) else {
         return WaveGate::Pass;

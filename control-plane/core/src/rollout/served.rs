@@ -25,7 +25,7 @@ use super::traffic::node_traffic::NodeTraffic;
 use super::waiting::WaitingOn;
 use crate::state::command::Command;
 use crate::state::model::Group;
-use crate::state::operation::{OperationKind, StepKind};
+use crate::state::operation::{Operation, OperationKind, StepKind};
 
 /// How long an upgrade waits for the comparison. A data plane takes up to 10 seconds to connect
 /// again after a reload.
@@ -55,7 +55,8 @@ pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
 /// Returns the wait for Kong's workers, if the last step has re-created entities only moments ago.
 fn check_recreated_entities(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let last_step = round.operation.steps.last()?;
-    if last_step.kind != StepKind::Attach {
+    let recreates_entities = last_step.kind == StepKind::Attach;
+    if !recreates_entities {
         return None;
     }
     check_group_propagation(round, last_step.finished_at?)
@@ -142,20 +143,22 @@ fn find_lagging_data_plane(round: &PlanningRound<'_>, report: &ConfigReport) -> 
         operation,
         ..
     } = *round;
-    // `late` lists the data planes that lack the last write. Each counts until it stops serving.
-    // `find_lagging` returns only the first that counts, so ask about one at a time.
-    for late in &report.late {
-        if let Some(plane) =
-            data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
-            && let Some(plane_node) = plane.node
-            && operation.nodes().contains(plane_node)
-            && !operation.missed_nodes().contains(plane_node)
-        {
+    // `late` lists the data planes that lack the last write. `find_lagging` skips those that have
+    // stopped serving. It returns only its first match, so pass them one at a time.
+    let lagging_planes = report.late.iter().filter_map(|late| {
+        data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
+    });
+    for plane in lagging_planes {
+        if plane.node.is_some_and(|node| has_release(operation, node)) {
             return Some(Failure::new(data_planes::BEHIND, plane.message));
         }
     }
-
     None
+}
+
+/// Whether the node took part in the operation, and neither failed nor was excused.
+fn has_release(operation: &Operation, node: &NodeId) -> bool {
+    operation.nodes().contains(node) && !operation.missed_nodes().contains(node)
 }
 
 /// Describes the wait for Kong's workers, if `node` has written configurations only moments ago.

@@ -105,11 +105,19 @@ async fn strip_config_prefix(
         let path = path.strip_prefix("config.").unwrap_or(path);
         stripped.push((path.to_owned(), text.clone()));
     }
-    if stripped == args.values {
-        return Ok(stripped);
+    let uses_prefix = stripped != args.values;
+    if uses_prefix && has_field_named_config(ctx, args, config).await? {
+        return Ok(args.values.clone());
     }
+    Ok(stripped)
+}
 
-    // Find out whether the schema has that field: preview a configuration that sets it.
+/// Asks whether the plugin's schema has that field, by previewing a configuration that sets it.
+async fn has_field_named_config(
+    ctx: &CommandContext,
+    args: &ConfigSetArgs,
+    config: &PluginConfig,
+) -> Outcome<bool> {
     let request = ConfigsRequest {
         group: args.group.group.clone(),
         configs: vec![PluginConfig {
@@ -122,11 +130,7 @@ async fn strip_config_prefix(
     let lacks_field = problems
         .iter()
         .any(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
-    Ok(if lacks_field {
-        stripped
-    } else {
-        args.values.clone()
-    })
+    Ok(!lacks_field)
 }
 
 fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
@@ -158,13 +162,15 @@ async fn check_field_names(
     values: &Value,
 ) -> Outcome {
     request.configs[0].config = values.to_string();
-    let mut report = DiffOutput::new(compare(ctx, &request).await?, None);
+    let no_files = None;
+    let mut report = DiffOutput::new(compare(ctx, &request).await?, no_files);
     report
         .problems
         .retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
     if report.problems.is_empty() {
         Ok(())
     } else {
+        // Printing a report with problems also returns the error that ends the command.
         report.print(ctx)
     }
 }

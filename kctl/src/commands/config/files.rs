@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::to_message;
-use kctl_kong_config::deck::{self, FilePosition, LocatedEntry, PluginRequirement, Source};
+use kctl_kong_config::deck::{self, DeckContents, FilePosition, LocatedEntry, PluginRequirement, Source};
 use kctl_kong_config::scope::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
@@ -51,16 +51,9 @@ impl Files {
             .map(|(name, bytes)| Source { name, bytes })
             .collect();
 
-        // Record the values that the files take from the environment, to mask them later.
-        let used_values = RefCell::new(BTreeSet::new());
-        let env = |name: &str| {
-            std::env::var(name)
-                .ok()
-                .inspect(|value| used_values.borrow_mut().extend([value.clone()]))
-        };
-        let document = deck::read(&sources, &env)
-            .map_err(|problems| Vec::from_iter(problems.into_iter().map(ProblemOutput::from)))?;
+        let (document, used_values) = parse_recording_env_values(&sources)?;
 
+        // `select_tags` limit what `--prune` deletes, so all files must have the same.
         if args.prune
             && let Some(conflict) = document.prune_conflict
         {
@@ -96,7 +89,7 @@ impl Files {
             failure_note: UNCHANGED,
             is_one_step: false,
             entries: document.entries,
-            env_values: EnvValues::new(used_values.take()),
+            env_values: EnvValues::new(used_values),
             show_env_values: args.show_env_values,
         })
     }
@@ -142,6 +135,21 @@ impl Files {
             .get(index as usize)
             .map(|located| located.place_of(field))
     }
+}
+
+/// Parses the files. Also returns the values that they take from the environment, to mask them later.
+fn parse_recording_env_values(
+    sources: &[Source<'_>],
+) -> Result<(DeckContents, BTreeSet<String>), Vec<ProblemOutput>> {
+    let used_values = RefCell::new(BTreeSet::new());
+    let read_variable = |name: &str| -> Option<String> {
+        let value = std::env::var(name).ok()?;
+        used_values.borrow_mut().insert(value.clone());
+        Some(value)
+    };
+    let document = deck::read(sources, &read_variable)
+        .map_err(|problems| Vec::from_iter(problems.into_iter().map(ProblemOutput::from)))?;
+    Ok((document, used_values.take()))
 }
 
 /// Keeps the routes, services and consumers that at least one configuration applies to.

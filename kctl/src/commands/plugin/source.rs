@@ -198,27 +198,32 @@ pub fn lint_silently(
     for kong in kongs {
         KongTarget::from(kong).ensure_not_bundled(&loaded.package.plugin)?;
         let report = kctl_lint::check_package(loaded, kong, &args.policy)?;
-        let Some(error) = report.first_error() else {
-            reports.push(report);
-            continue;
-        };
-
-        let place = format_location(&error.file, error.line as usize);
-        // The message may begin with its location already, which must not appear twice.
-        let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
-        let other_errors = report.errors - 1;
-        let version = &report.kong;
-        let more = if other_errors > 0 {
-            format!(" (and {other_errors} more)")
-        } else {
-            String::new()
-        };
-        let message = format!("Kong {version} would reject it: {place}{message}{more}");
-        let hint = format!(
-            "{}; for all findings: kctl plugin lint; to skip the linter: --no-lint",
-            error.help
-        );
-        return Err(Fault::new(error.rule.clone(), message).hint(hint).into());
+        ensure_no_lint_error(&report)?;
+        reports.push(report);
     }
     Ok(reports)
+}
+
+/// Fails with the report's first error, and says how many others it has.
+fn ensure_no_lint_error(report: &LintReport) -> Result<(), Fault> {
+    let Some(error) = report.first_error() else {
+        return Ok(());
+    };
+
+    let place = format_location(&error.file, error.line as usize);
+    // The message may begin with its location already, which must not appear twice.
+    let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
+    let other_errors = report.errors - 1;
+    let version = &report.kong;
+    let more = if other_errors > 0 {
+        format!(" (and {other_errors} more)")
+    } else {
+        String::new()
+    };
+    let message = format!("Kong {version} would reject it: {place}{message}{more}");
+    let hint = format!(
+        "{}; for all findings: kctl plugin lint; to skip the linter: --no-lint",
+        error.help
+    );
+    Err(Fault::new(error.rule.clone(), message).hint(hint))
 }

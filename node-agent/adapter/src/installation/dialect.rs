@@ -9,6 +9,9 @@
 //! A *stamp* is a hash of the metadata of files, which reveals such a change.
 //!
 //! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
+//!
+//! The cache is one [`VersionAnswer`], which `version_answer()` locks. The [`Installation`] in it
+//! says where Kong's files are.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -63,9 +66,16 @@ impl Kong {
             distribution: None,
             shipped: None,
         };
+        self.add_distribution(&mut answer, stamp).await;
 
-        // Asking for the distribution costs more, so reuse the previous one. It also stays if the
-        // query for a newer one fails.
+        let dialect = answer.dialect.clone();
+        *self.installation.version_answer() = Some(answer);
+        Ok(dialect)
+    }
+
+    /// Completes a new answer. Asks Kong for its distribution only if the cached one is out of date.
+    async fn add_distribution(&self, answer: &mut VersionAnswer, stamp: Stamp) {
+        // Begin with the cached distribution, so that it stays if the query for a newer one fails.
         if let Some(previous) = &*self.installation.version_answer()
             && previous.dialect.version == answer.dialect.version
         {
@@ -85,10 +95,6 @@ impl Kong {
         if let Some(distribution) = &answer.distribution {
             answer.dialect.bundled = distribution.value.bundled.clone();
         }
-
-        let dialect = answer.dialect.clone();
-        *self.installation.version_answer() = Some(answer);
-        Ok(dialect)
     }
 
     /// Makes the next detection ask Kong again. Until then, the last dialect stays in use.
@@ -118,7 +124,7 @@ impl Kong {
         // The version is not known yet, so ask for the distribution as if Kong were the newest.
         let newest = Dialect::default();
         let stamp = self.stamp(&installation);
-        let version = async {
+        let cache_version = async {
             let Ok(dialect) = self.run_version().await else {
                 return;
             };
@@ -135,7 +141,7 @@ impl Kong {
                 tokio::spawn(async move { kong.render_ahead().await });
             }
         };
-        let ((), distribution) = tokio::join!(version, self.query_distribution(&newest));
+        let ((), distribution) = tokio::join!(cache_version, self.query_distribution(&newest));
 
         // The cached answer gets its stamp, and so becomes valid, only if both commands succeeded.
         if let (Some(answer), Some(distribution)) =

@@ -28,7 +28,8 @@ pub(super) struct Routes {
     table: RouteTable,
     /// Identifies the configuration behind `table`, on a node without a database.
     version: Option<Version>,
-    /// The most urgent reason to read the routes again that requests have given.
+    /// The most urgent reason to read the routes again that requests have given. Any request is
+    /// a weak reason (`Traffic`), and one for a route that `table` lacks is a stronger one.
     need: Cell<Need>,
     schedule: Schedule,
     /// By the name of the watch.
@@ -113,15 +114,11 @@ impl Routes {
         self.table.list_shared_keys()
     }
 
-    /// The routes of those `watches` that have been looked up. Forgets all other watches.
+    /// The routes of those `watches` that have been looked up, or the reason why their requests
+    /// cannot be counted by route. Forgets all other watches.
     pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
-        self.lookups.retain(|watch, _| watches.contains_key(watch));
-        if self.lookups.is_empty() {
-            self.keys_with_unclear_404.clear();
-        }
+        self.forget_ended_watches(watches);
         self.note_crowded_watches();
-        self.crowded_watches
-            .retain(|watch| watches.contains_key(watch));
         let sets = self.lookups.iter_mut().map(|(watch, lookup)| {
             let set = match &mut lookup.selection {
                 Ok(selection) if selection.has_only_stream_routes() => {
@@ -136,6 +133,15 @@ impl Routes {
             (watch.clone(), set)
         });
         sets.collect()
+    }
+
+    fn forget_ended_watches(&mut self, watches: &RouteWatches) {
+        self.lookups.retain(|watch, _| watches.contains_key(watch));
+        self.crowded_watches
+            .retain(|watch| watches.contains_key(watch));
+        if self.lookups.is_empty() {
+            self.keys_with_unclear_404.clear();
+        }
     }
 
     fn note_crowded_watches(&mut self) {

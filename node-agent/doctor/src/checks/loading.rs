@@ -64,13 +64,13 @@ fn report_untested(failure: &Failure) -> Finding {
 
 /// The names that the next start loads.
 fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
-    let conf = conf_with_readable_list(facts);
     let is_set_elsewhere = matches!(origin(facts), Origin::Environment | Origin::OtherConf(_));
-    // If the list does not come from this kong.conf, or cannot be read there, take it from the
-    // output of the last `kong prepare`.
-    let names = match facts.prepared() {
-        Some(prepared) if is_set_elsewhere || conf.is_none() => &prepared.names,
-        _ => &conf?.names,
+    // `prepared` is the output of the last `kong prepare`, which has seen all sources of settings.
+    let names = match (conf_with_readable_list(facts), facts.prepared()) {
+        (Some(_), Some(prepared)) if is_set_elsewhere => &prepared.names,
+        (Some(conf), _) => &conf.names,
+        (None, Some(prepared)) => &prepared.names,
+        (None, None) => return None,
     };
     Some(facts.dialect.expand_bundled(names))
 }
@@ -210,15 +210,17 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
     if !facts.is_in_conf(name) {
         return finding;
     }
-    let used = facts.in_use();
-    if used.is_some_and(|used| used.contains(name)) {
-        return finding.detail(format!(
-            "{name} is in use, so removing it from the list would keep Kong from starting too"
-        ));
-    }
-    // The database may have configurations of it, and Kong would then not start without it.
-    if used.is_none() && facts.database.is_used {
-        return finding.detail("kctl could not find out whether it is in use");
+    match facts.in_use() {
+        Some(used_plugins) if used_plugins.contains(name) => {
+            return finding.detail(format!(
+                "{name} is in use, so removing it from the list would keep Kong from starting too"
+            ));
+        }
+        // The database may have configurations of it, and Kong would then not start without it.
+        None if facts.database.is_used => {
+            return finding.detail("kctl could not find out whether it is in use");
+        }
+        _ => {}
     }
 
     let repair = Repair::List {

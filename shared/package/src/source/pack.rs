@@ -17,9 +17,8 @@ use crate::package::Package;
 use crate::{extras, naming};
 
 impl Sources {
-    /// Makes the package, without the modules that all Kongs of the options have. The version is
-    /// that of the options, else that of a rockspec that was given as the path, else the newer one
-    /// of handler and rockspec. Without any it is `0.0.0-<digest>`.
+    /// Makes the package. Its version is that of the options, else the one that the sources give.
+    /// Without either, it is `0.0.0-<digest>`.
     ///
     /// # Errors
     /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].
@@ -46,6 +45,7 @@ impl Sources {
         // Reading the settings parses kctl.toml, and so rejects an invalid one.
         package.nginx_settings()?;
 
+        // An origin pairs the installed path of a file with its path in the tree.
         let origins = extra_modules
             .iter()
             .map(|module| (module.path.clone(), module.tree_path.clone()))
@@ -113,14 +113,17 @@ fn add_extra_modules(package: Package, modules: Vec<ExtraModule>) -> Result<Pack
     package.with_extras(files.collect())
 }
 
-/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints.
+/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints,
+/// which come from outside the tree.
 fn choose_version(
     handler: Option<String>,
     rockspec: Option<RockspecVersion>,
     hints: VersionHints,
 ) -> Option<String> {
     match (hints, rockspec) {
+        // The user has named this rockspec, so it outranks the handler.
         (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
+        // This rockspec is above the directory that the user has named.
         (VersionHints::ParentRockspec(parent_version), _) => {
             Some(newer_of(handler, parent_version))
         }

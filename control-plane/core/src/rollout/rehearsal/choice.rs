@@ -13,6 +13,9 @@ use crate::rollout::fleet::Fleet;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, Rehearsal};
 
+/// The feature level from which an agent can rehearse.
+const MIN_AGENT_LEVEL: Level = Level::FIVE;
+
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
@@ -95,7 +98,7 @@ fn rehearses_elsewhere(sibling: &Operation, node: &NodeId, status: &NodeStatus) 
 }
 
 /// Chooses the best of `nodes`. If possible, the `siblings` in the operation's batch get the same
-/// one, because releases may fail only together.
+/// one, because some faults show only when the new releases run together.
 ///
 /// # Errors
 /// The obstacle of the node that came closest.
@@ -135,7 +138,7 @@ fn ensure_can_rehearse<'a>(
         return Err(Obstacle::OtherRelease);
     }
     match fleet.level(node) {
-        Some(level) if level >= Level::FIVE => Ok(status),
+        Some(level) if level >= MIN_AGENT_LEVEL => Ok(status),
         _ => Err(Obstacle::OldAgent),
     }
 }
@@ -144,8 +147,8 @@ fn ensure_can_rehearse<'a>(
 /// different copy that was installed by hand.
 pub fn runs_former_release(operation: &Operation, status: &NodeStatus) -> bool {
     let Some(previous) = operation.previous else {
-        return status
-            .found
+        let unmanaged_copies = &status.found;
+        return unmanaged_copies
             .iter()
             .any(|copy| copy.plugin == operation.plugin && copy.digest != Some(operation.release));
     };

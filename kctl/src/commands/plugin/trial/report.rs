@@ -1,7 +1,8 @@
 //! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it. Pure.
 //!
 //! The *stand-in* is kctl's imitation of Kong, for a machine without one. `intended` has the
-//! effects that the user allows with `--accept`.
+//! effects that the user allows with `--accept`. An *exchange* is the record of one sent request:
+//! Kong's answer, what the upstream got, and the calls of plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub struct Report {
     /// What the plugin logged before the first request.
     pub start_log: Vec<LogLine>,
     pub requests: Vec<RequestReport>,
-    /// With `--against`.
+    /// How the plugin differs from the release that `--against` names.
     pub comparison: Option<RehearsalReport>,
     pub warnings: BTreeSet<String>,
     /// Everything that fails the trial, each once.
@@ -96,21 +97,31 @@ impl Report {
         report.warn_of_needs(&run.background);
 
         for (index, request) in plan.requests.iter().enumerate() {
-            let Some(exchange) = run.exchanges_of(index).first() else {
-                report.add_unsent(request, intended);
-                continue;
-            };
-            let mut request_report = RequestReport::new(request, exchange, release, intended);
-            if kong.is_stand_in && !release.loaded.package.runtime().is_lua() {
-                for problem in &mut request_report.problems {
-                    problem.hint = NEEDS_REAL_KONG.into();
-                }
+            match run.exchanges_of(index).first() {
+                Some(exchange) => report.add_sent(request, exchange, release, intended),
+                None => report.add_unsent(request, intended),
             }
-            report.add_problems(&request_report.problems);
-            report.warn_of_needs(&exchange.calls);
-            report.requests.push(request_report);
         }
         report
+    }
+
+    fn add_sent(
+        &mut self,
+        request: &Request,
+        exchange: &Exchange,
+        release: &Staged<'_>,
+        intended: IntendedEffects,
+    ) {
+        let mut request_report = RequestReport::new(request, exchange, release, intended);
+        let needs_real_kong = self.stand_in && !release.loaded.package.runtime().is_lua();
+        if needs_real_kong {
+            for problem in &mut request_report.problems {
+                problem.hint = NEEDS_REAL_KONG.into();
+            }
+        }
+        self.add_problems(&request_report.problems);
+        self.warn_of_needs(&exchange.calls);
+        self.requests.push(request_report);
     }
 
     fn add_problems(&mut self, problems: &[Fault]) {

@@ -84,7 +84,8 @@ impl Kong {
         wanted: &WantedPlugins,
         existing_configs: &[ExistingConfigs],
     ) -> Result<Option<String>, Failure> {
-        // If such a value must not be dropped, leave it in, so that Kong rejects the change.
+        // The caller has already removed such values from the entities, where that is allowed. If
+        // one is left, it must stay in the file too, so that Kong rejects the change.
         let must_keep_value = existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields);
@@ -103,6 +104,7 @@ impl Kong {
         wanted: &WantedPlugins,
         prepared: Option<&KongEnv>,
     ) -> Option<Result<Checked, Failure>> {
+        // Only a Kong that was prepared before can have plugins to upgrade.
         let prepared = prepared?;
         let is_enough = are_known_to_be_unused(runner.existing_configs)
             && self.is_self_contained_upgrade(wanted, prepared);
@@ -172,6 +174,7 @@ impl Kong {
         if let Some(tree) = tree {
             self.check_keeps_nginx_conf(cli, tree)?;
         }
+        // Remember whether Kong gets settings from variables that the agent cannot see.
         self.installation
             .environment()
             .record_visibility(&start_variables);
@@ -225,8 +228,8 @@ impl Kong {
         directory: &'a Path,
         mode: Preflight,
     ) -> PreflightRunner<'a> {
-        let mode = mode.max(self.config.preflight);
-        PreflightRunner::new(self.launcher(cli, environment, directory), mode.into())
+        let stricter_mode = mode.max(self.config.preflight);
+        PreflightRunner::new(self.launcher(cli, environment, directory), stricter_mode.into())
     }
 
     /// What starts scratch Kongs on this node, with its limits.
@@ -250,8 +253,10 @@ impl Kong {
 
 /// Whether the Admin API was asked about the changed plugins, and has no configuration of any.
 fn are_known_to_be_unused(existing_configs: &[ExistingConfigs]) -> bool {
-    !existing_configs.is_empty()
-        && existing_configs
-            .iter()
-            .all(|configs| configs.node_api.is_some() && configs.entities.is_empty())
+    !existing_configs.is_empty() && existing_configs.iter().all(is_known_to_be_unused)
+}
+
+fn is_known_to_be_unused(configs: &ExistingConfigs) -> bool {
+    let was_admin_api_asked = configs.node_api.is_some();
+    was_admin_api_asked && configs.entities.is_empty()
 }

@@ -2,6 +2,8 @@
 //! configuration that it prepares in the prefix. These entries are not in kong.conf, so the next
 //! command from another shell drops them.
 
+use std::path::Path;
+
 use kctl_shared::codes::Code;
 
 use crate::{Facts, Finding, Repair};
@@ -55,27 +57,30 @@ fn find_plugin_on_leaked_path<'a>(
     facts: &'a Facts,
     leaked_path: &str,
 ) -> Option<(&'a str, String)> {
+    // `load_failures` come from a test of the next start. The search for `handlers` has also
+    // covered the leaked entries, so it finds files that this test has missed.
     let missing_plugins = facts
         .load_failures
         .iter()
         .flatten()
-        .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER);
-    // The root of an entry such as `/opt/lua/?.lua` is the part before the `?`.
-    let roots: Vec<&str> = leaked_path
-        .split(';')
-        .filter_map(|entry| entry.split_once('?'))
-        .map(|(root, _)| root)
-        .collect();
-    for name in missing_plugins.filter_map(|load_failure| load_failure.plugin.as_deref()) {
+        .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER)
+        .filter_map(|load_failure| load_failure.plugin.as_deref());
+    for name in missing_plugins {
         if let Some(files) = facts.plugins.get(name)
             && let Some(handler) = files.handlers.first()
-            && roots
-                .iter()
-                .any(|root| !root.is_empty() && handler.starts_with(root))
+            && is_on_lua_path(handler, leaked_path)
         {
             let folder = handler.parent().unwrap_or(handler);
             return Some((name, folder.display().to_string()));
         }
     }
     None
+}
+
+/// Whether `file` is below the root of an entry. The root of `/opt/lua/?.lua` is `/opt/lua/`.
+fn is_on_lua_path(file: &Path, lua_path: &str) -> bool {
+    lua_path
+        .split(';')
+        .filter_map(|entry| entry.split_once('?'))
+        .any(|(root, _)| !root.is_empty() && file.starts_with(root))
 }

@@ -3,7 +3,8 @@
 //! Kong lists such a plugin as loaded even if its server never started, so only the socket and the
 //! log show its health.
 //!
-//! A server is *managed* if kctl runs it. The others are the user's.
+//! A server is *managed* if kctl runs it. The others are the user's. `prepared` has Kong's
+//! settings, as the last `kong prepare` wrote them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -33,7 +34,7 @@ const LOG_TAIL: u64 = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
     pub server: String,
-    /// kctl runs the server, and the message names its output.
+    /// Whether the server is managed. The failure then names the file with its output.
     pub is_own: bool,
     pub failure: Failure,
 }
@@ -49,15 +50,14 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
 }
 
 /// The servers of a running Kong that accept no connection, or that exited in the last minute.
-/// Relative sockets are in `directory`.
 pub async fn find_outages(
     prepared: &KongEnv,
     tree: &ProcessTree,
     prefix: &Path,
-    directory: &Path,
+    kong_working_dir: &Path,
 ) -> Vec<Outage> {
     let servers = plugin_servers::of(prepared);
-    // Kong's control plane starts no server. It only runs their query commands.
+    // Kong's control plane starts no server. It only runs the commands that list their plugins.
     if servers.is_empty() || prepared.role() == KongRole::ControlPlane {
         return Vec::new();
     }
@@ -67,7 +67,7 @@ pub async fn find_outages(
     for server in servers {
         let managed_server = server.managed_server();
         let PluginServer { name, socket, .. } = server;
-        let is_dead = is_dead(&directory.join(&socket)).await;
+        let is_dead = is_dead(&kong_working_dir.join(&socket)).await;
         let problem = match &managed_server {
             Some(managed_server) if is_dead => Some(describe_dead_managed_server(managed_server)),
             // Earlier exits of kctl's servers are reported with the errors of their release.

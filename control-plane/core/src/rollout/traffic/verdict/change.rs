@@ -48,23 +48,24 @@ impl<'a> Change<'a> {
 /// recovered. Such errors would raise the baseline, and so hide a change that causes as many.
 pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     let mut newer_slices = Counts::default();
-    // Unlike `newer_slices`, this lacks the idle time before the first request, which would lower
-    // rates.
     let mut baseline = Counts::default();
-    let mut is_trouble_ongoing = false;
+    let mut keeps_all_trouble = false;
 
     for (_, slice) in node.up_to(at).spans() {
-        if !is_trouble_ongoing && is_troubled(slice.counts, newer_slices) {
+        if !keeps_all_trouble && is_troubled(slice.counts, newer_slices) {
             let had_recovered = newer_slices.ms >= RECOVERY_MS;
             if had_recovered {
                 break;
             }
             // The trouble lasted until shortly before `at`, so all of it belongs to the baseline.
-            is_trouble_ongoing = true;
+            keeps_all_trouble = true;
         }
 
         newer_slices += without_outage(slice.counts);
-        if slice.counts.requests + slice.counts.crashes > 0 {
+        // Idle slices join the baseline only once an older slice has traffic. Idle time before the
+        // first request would lower the rates.
+        let has_traffic = slice.counts.requests + slice.counts.crashes > 0;
+        if has_traffic {
             baseline = newer_slices;
         }
 

@@ -51,6 +51,7 @@ impl Stretch {
 }
 
 /// Lists the stretches before the change at `at`, newest first, without the `reverted` periods.
+/// `subject` is one route or a sum of routes. `node_time` converts the leader's times to the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
     subject: Subject,
@@ -104,13 +105,13 @@ pub(super) fn was_reverted(
 
 /// Shortens the past to the time since the symptom's share last turned, up or down.
 pub(super) fn cut_at_last_turn(mut past: &[Stretch], symptom: Symptom) -> &[Stretch] {
-    while let Some(length) = find_clearest_turn(past, symptom) {
-        past = &past[..length];
+    while let Some(newer_count) = find_clearest_turn(past, symptom) {
+        past = &past[..newer_count];
     }
     past
 }
 
-/// Whether the past since a turn is no more than one or two answers with the symptom.
+/// Whether the past since a turn has the symptom, but in all too few answers to prove anything.
 pub(super) fn is_stray(since_turn: &[Stretch], symptom: Symptom) -> bool {
     let share = symptom.share_in(Stretch::sum(since_turn).counts);
     share.hits > 0 && share.total < MIN_ROUTE_ANSWERS

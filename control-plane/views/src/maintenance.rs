@@ -70,7 +70,7 @@ pub(super) fn add_hold_and_leaving(
 ) {
     view.hold = node.hold.as_ref().map(hold_view);
 
-    let state = if let Some(leaving) = &node.leaving {
+    if let Some(leaving) = &node.leaving {
         view.conditions.push(v1::Condition {
             code: Code::LEAVING.into(),
             message: describe_leaving(id, leaving, fleet),
@@ -82,7 +82,6 @@ pub(super) fn add_hold_and_leaving(
             since: Some(leaving.since.to_proto()),
             drain: false,
         });
-        NodeState::Leaving
     } else if let Some(hold) = &node.hold {
         let message =
             format!("kctl changes nothing on this node; to continue: kctl node unhold {id}");
@@ -91,16 +90,22 @@ pub(super) fn add_hold_and_leaving(
             message,
             facts: None,
         });
-        if hold.drain {
-            NodeState::Draining
-        } else {
-            NodeState::Held
-        }
-    } else {
-        return;
-    };
-    if liveness == Liveness::Live {
+    }
+
+    if liveness == Liveness::Live
+        && let Some(state) = maintenance_state(node)
+    {
         view.state = state.into();
+    }
+}
+
+/// `None` if the node is neither leaving nor held.
+fn maintenance_state(node: &Node) -> Option<NodeState> {
+    match (&node.leaving, &node.hold) {
+        (Some(_), _) => Some(NodeState::Leaving),
+        (None, Some(hold)) if hold.drain => Some(NodeState::Draining),
+        (None, Some(_)) => Some(NodeState::Held),
+        (None, None) => None,
     }
 }
 

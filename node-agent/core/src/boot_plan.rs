@@ -41,13 +41,14 @@ pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> B
             continue;
         }
 
-        let release = choose_release(plugin, plugin_spec, ledger, &mut plan.notes);
+        if let Some(release) = choose_release(plugin, plugin_spec, ledger, &mut plan.notes) {
+            plan.wanted.listed.insert(plugin.clone(), release.clone());
+            continue;
+        }
 
         // Remove only the names that kctl has added. If kctl took the plugin over from the user
         // and that operation is rolled back, the name stays for the user's own copy.
-        if let Some(release) = release {
-            plan.wanted.listed.insert(plugin.clone(), release.clone());
-        } else if is_managed && !ledger.takeovers.gives_back(plugin, plugin_spec) {
+        if is_managed && !ledger.takeovers.gives_back(plugin, plugin_spec) {
             plan.wanted.unlisted.insert(plugin.clone());
         }
     }
@@ -84,6 +85,8 @@ fn choose_release<'a>(
 
 /// Records in the ledger that kong.conf has `wanted` now. After Kong's start, the agent then checks
 /// the whole list at once, instead of enabling the plugins one by one.
+///
+/// An *ephemeral* node, such as a pod, comes and goes. All others are *permanent*.
 pub fn record_arranged(
     ledger: &mut LedgerState,
     spec: &NodeSpec,

@@ -1,5 +1,5 @@
 //! Names the *blind spots* of this Kong's access log: what kctl's checks on traffic cannot see in
-//! it, such as statuses or hosts. It also words the *cure*: the settings that remove them.
+//! it, such as statuses or hosts. It also gives the *cure*: the settings that remove them.
 //!
 //! Kong works without that cure, and its default log lacks hosts and times. So this is a *note*:
 //! unlike a finding, it changes no exit code, and `--fix` leaves it alone.
@@ -37,7 +37,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
     if has_unloaded_edit(facts) {
         return None;
     }
-    let spots = match &log.chosen {
+    let causes = match &log.chosen {
         Ok(chosen) => find_blind_spots(chosen),
         // A Kong without a proxy has no traffic to check.
         Err(NoLog::NoProxy) => return None,
@@ -46,7 +46,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
             ..BlindSpots::default()
         },
     };
-    let spots = blind_spots::list(&spots);
+    let spots = blind_spots::list(&causes);
     // The list begins with the gravest blind spot, and is empty for a complete log.
     let &(gravest, _) = spots.first()?;
 
@@ -69,9 +69,10 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
 /// Whether kong.conf has an edit of the logs that Kong has not loaded yet. A cure builds on the
 /// running settings, so it would undo that edit.
 fn has_unloaded_edit(facts: &Facts) -> bool {
-    let edited = origin::difference(facts).contradicted;
-    origin::origin(facts) == Origin::EditedConf
-        && cure::KEYS.iter().any(|key| edited.contains(*key))
+    // A key is *contradicted* if Kong runs with another value than kong.conf has.
+    let differing_keys = origin::difference(facts).contradicted;
+    let is_caused_by_edit = origin::origin(facts) == Origin::EditedConf;
+    is_caused_by_edit && cure::KEYS.iter().any(|key| differing_keys.contains(*key))
 }
 
 fn find_blind_spots(log: &ChosenLog) -> BlindSpots {

@@ -93,13 +93,15 @@ fn replace_file(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io
 
 /// The hook finds the executable beside itself, so Kong's container may mount the volume anywhere.
 fn hook_script() -> String {
+    let script_name = "${0##*/}";
+    let hook_dir = "${BASH_SOURCE[0]%/*}";
     let entrypoints = ENTRYPOINTS.join(" | ");
     format!(
         r#"# Written by `kctl node-agent copy-to`. With {BASH_ENV} set to this file, Kong's entrypoint runs under kctl.
-case "${{0##*/}}" in
+case "{script_name}" in
 {entrypoints})
     unset {BASH_ENV}
-    exec "${{BASH_SOURCE[0]%/*}}/{EXECUTABLE}" node-agent run -- "$BASH" "$0" "$@"
+    exec "{hook_dir}/{EXECUTABLE}" node-agent run -- "$BASH" "$0" "$@"
     ;;
 esac
 "#
@@ -117,10 +119,10 @@ pub fn own_directory() -> Option<PathBuf> {
 
 /// Whether bash would run the hook, and so start a second `run` inside this one.
 pub fn is_hooked(variables: &Variables) -> bool {
-    let file = variables.get(BASH_ENV).map(Path::new);
-    file.filter(|file| file.ends_with(HOOK))
-        .and_then(Path::parent)
-        .is_some_and(is_installed)
+    let Some(file) = variables.get(BASH_ENV).map(Path::new) else {
+        return false;
+    };
+    file.ends_with(HOOK) && file.parent().is_some_and(is_installed)
 }
 
 fn is_installed(dir: &Path) -> bool {

@@ -59,19 +59,19 @@ pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let prefix = args.iter().skip_while(|arg| *arg != "-p").nth(1);
     let is_test = args.iter().any(|arg| arg == "-t");
-    let message = match prefix.map(PathBuf::from) {
+    let result = match prefix.map(PathBuf::from) {
         Some(prefix) if is_test => {
-            match cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf)) {
-                Ok(()) => return ExitCode::SUCCESS,
-                Err(message) => message,
-            }
+            cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf))
         }
         // `exec` returns only if it fails.
-        Some(prefix) => command(&prefix).exec().to_string(),
-        None => "the stand-in needs -p PREFIX".to_owned(),
+        Some(prefix) => Err(command(&prefix).exec().to_string()),
+        None => Err("the stand-in needs -p PREFIX".to_owned()),
     };
-    eprintln!("nginx: [emerg] {message}");
-    ExitCode::FAILURE
+    if let Err(message) = result {
+        eprintln!("nginx: [emerg] {message}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }
 
 /// Runs as the nginx of a prefix: `prefix` is what follows [`VERB`].

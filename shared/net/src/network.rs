@@ -29,8 +29,10 @@ use crate::tls::{Alpn, Keys};
 /// with 50 plugins each has some 100 MiB.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
-/// A request header that asks a follower to name the leader instead of forwarding the request. Its
-/// value is the exception: a leader that the caller cannot reach itself, or `-` for none.
+/// A request header that asks a follower to name the leader instead of forwarding the request.
+///
+/// Its value is the URL of a leader that the caller has failed to reach, or else `-`. If that
+/// member still leads, the follower forwards the request after all.
 pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
 
 /// The future that the methods of [`Network`] and [`Listener`] return.

@@ -87,6 +87,7 @@ fn would_abort_end_harm(
     running: &Operation,
     harmed_nodes: &[NodeId],
 ) -> bool {
+    // The test below cannot clear these: a removal loads no release, and a rollback unloads it.
     if running.kind == OperationKind::Remove || running.phase == Phase::RollingBack {
         return true;
     }

@@ -150,15 +150,17 @@ pub(super) fn installed_release(
 
 /// The grant under which a node enables the release if it joins too late for any wave.
 fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) -> Option<Grant> {
-    let installs = operation.kind != OperationKind::Remove && !operation.policy.rehearsal_only;
+    let is_dry_run = operation.policy.rehearsal_only;
+    let installs = operation.kind != OperationKind::Remove && !is_dry_run;
     if !installs || !operation.target.includes(node) {
         return None;
     }
     match operation.current_step() {
-        // An undo is re-creating entities, and the node needs the plugin for them.
+        // An undo is re-creating entities, and the node needs the plugin for them. It shares the
+        // grant of the *applier*, the node that writes the entities.
         Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
-        // All steps are over, so the group is about to have the release. An ephemeral node that
-        // arrives now must not drop it.
+        // All steps are over, so the group is about to have the release. An ephemeral node, such as
+        // a pod, that arrives now must not drop it. Only such nodes have an `arrival_grant`.
         None if operation.phase == Phase::Progressing => record.arrival_grant(),
         _ => None,
     }
@@ -183,9 +185,10 @@ fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
 /// Whether the node joined a removal after the detach step. It does not get the plugin any more.
 /// Files that it already had stay until a step removes them or the removal is aborted.
 fn has_joined_after_detach(record: &Node, operation: &Operation) -> bool {
-    operation.kind == OperationKind::Remove
-        && operation.phase != Phase::RollingBack
-        && operation
-            .steps_of(StepKind::Detach)
-            .any(|step| step.phase == StepPhase::Done && step.finished_at <= Some(record.joined_at))
+    if operation.kind != OperationKind::Remove || operation.phase == Phase::RollingBack {
+        return false;
+    }
+    operation
+        .steps_of(StepKind::Detach)
+        .any(|step| step.phase == StepPhase::Done && step.finished_at <= Some(record.joined_at))
 }

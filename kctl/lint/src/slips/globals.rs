@@ -64,9 +64,13 @@ pub fn check_file<'a>(
         let visible_locals = program.list_locals(usage.scope).map(|(_, name)| name);
         let defined_names = visible_locals.chain(facts.globals.iter().map(String::as_str));
         let is_local_elsewhere = locals.contains(&name);
-        let hint = match find_closest(name, defined_names) {
+        let similar_name = find_closest(name, defined_names);
+        if similar_name.is_none() && expects_nil(name, &usage, is_local_elsewhere) {
+            continue;
+        }
+
+        let hint = match similar_name {
             Some(meant) => format!("; did you mean {meant}?"),
-            None if expects_nil(name, &usage, is_local_elsewhere) => continue,
             None if is_local_elsewhere => {
                 "; the local of that name is not in scope here".to_owned()
             }

@@ -88,11 +88,14 @@ fn find_owner(table: &str, name: &str) -> Option<&'static str> {
             .rsplit_once('.')
             .is_some_and(|(parent, _)| parent == table)
     });
+    if child.is_some() {
+        return child;
+    }
     // A single word, such as `get`, is too common to point to an unrelated table.
-    child.or(match owners[..] {
+    match owners[..] {
         [only] if name.contains('_') => Some(only),
         _ => None,
-    })
+    }
 }
 
 /// The phase whose first word is `name`: `header_filter` for `header`.

@@ -15,8 +15,8 @@ use crate::rocks::{self, LockFile, Server};
 use crate::{PluginChoice, Reference};
 
 impl FetchedSources {
-    /// Reads the file of `--lock`, if it exists. An upgrade renews that lock, and any other command
-    /// follows it.
+    /// Reads the file of `--lock`, if it exists. An upgrade *renews* that lock: it chooses new
+    /// versions from the same servers. Any other command *follows* it, and takes its versions.
     pub(super) fn use_existing_lock(
         &mut self,
         references: &[(Reference, Vec<PluginChoice>)],
@@ -41,9 +41,9 @@ impl FetchedSources {
 
     /// Remembers the servers of the lock's rocks, for an upgrade that chooses new versions.
     fn keep_origins_of(&mut self, lock: &Lock) {
-        self.origins
-            .others
-            .extend(lock.rocks.iter().map(rocks::origin));
+        // `others` has the origins that do not come from the cluster's records.
+        let locked_origins = lock.rocks.iter().map(rocks::origin);
+        self.origins.others.extend(locked_origins);
     }
 
     /// Lets the lock decide the version of every rock. Its file is then not written again.

@@ -71,13 +71,14 @@ impl Kong {
         };
 
         let backup_dir = self.config.state_dir.join("backup");
+        // `None` if the newest backup has this text already.
         let backup_path = conf
             .plan_backup(&backup_dir)
             .map_err(|error| conf.write_failure(&error))?;
         let backup = backup_path.as_deref().map(|path| (path, &*conf.text));
-        let prepared = self.has_prepare_command().then(|| self.prepared_path());
+        let kong_env_to_copy = self.has_prepare_command().then(|| self.prepared_path());
         self.state_file
-            .record_intent(pending, backup, prepared.as_deref())
+            .record_intent(pending, backup, kong_env_to_copy.as_deref())
     }
 
     /// The versions that need a restart for a change are also too old to have `kong prepare`.
@@ -104,7 +105,7 @@ impl Kong {
         if !self.has_prepare_command() {
             return Ok(());
         }
-        // Kong deletes the old `.kong_env` before it writes the new one.
+        // Save a copy of `.kong_env`, because Kong deletes it before it writes the new one.
         self.state_file.keep_prepared(&self.prepared_path())?;
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();

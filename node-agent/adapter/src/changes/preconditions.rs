@@ -117,13 +117,13 @@ impl Kong {
             return Ok(());
         }
         tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
-        // The uses only improve the advice, so a failure to read them is ignored.
-        let uses = api.find_uses(&missing).await.unwrap_or_default();
-        Err(in_use_failure(
-            &missing,
-            "an entity in Kong",
-            uses.values().find_map(|objects| objects.advice()),
-        ))
+        // Look for Kubernetes objects behind these entities. They only improve the advice, so a
+        // failure to read them is ignored.
+        let objects_by_plugin = api.find_uses(&missing).await.unwrap_or_default();
+        let advice = objects_by_plugin
+            .values()
+            .find_map(|objects| objects.advice());
+        Err(in_use_failure(&missing, "an entity in Kong", advice))
     }
 
     /// The plugins that have entities, and that Kong would not load with the list `names`.
@@ -140,8 +140,8 @@ impl Kong {
         let mut missing = root.enabled.clone();
         missing.retain(|name| {
             let is_bundled = lists_bundled && prepared.dialect.bundles(name);
-            // Kong may load a plugin that its list does not name. Do not assume that for a plugin
-            // that the agent's unfinished edit has removed from the list.
+            // Kong may load a plugin that its list does not name, as when Enterprise streams it.
+            // A plugin that the agent's unfinished edit has taken off the list only looks like one.
             let loads_implicitly =
                 root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
             let would_load = names.contains(name) || is_bundled || loads_implicitly;

@@ -21,14 +21,16 @@ pub(crate) struct InstallationState {
     identity: IdentityCache,
     working_dir: WorkingDirCache,
     environment: EnvironmentCache,
+    /// The settings in `.kong_env`, with a hash of that file's metadata (its *stamp*).
     prepared: Mutex<Option<Stamped<Arc<KongEnv>>>>,
     /// The cached result of `kong version`.
     version_answer: Mutex<Option<VersionAnswer>>,
+    /// The targets of the symbolic links among Kong's files.
     targets: KnownTargets,
 }
 
 impl InstallationState {
-    /// Reads the known targets from `state_dir`. Everything else starts empty.
+    /// Reads the links' known targets from `state_dir`. Everything else starts empty.
     pub(crate) fn open(state_dir: &Path) -> Self {
         Self {
             identity: IdentityCache::default(),
@@ -67,8 +69,8 @@ impl InstallationState {
         self.version_answer.lock()
     }
 
-    /// The settings that `kong prepare` wrote. Calls `read` only if Kong's version has changed, or
-    /// `stamp`, the hash of their file's metadata.
+    /// The settings that `kong prepare` wrote. Calls `read` only if Kong's version or the file's
+    /// `stamp` has changed.
     pub(super) fn get_or_read_prepared(
         &self,
         stamp: u64,

@@ -159,8 +159,9 @@ impl Trials<'_> {
     async fn render_conf(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
-            // Kong's executable may be a script that always sets `LUA_PATH`. Its entries show in
-            // this clean run too, so they have not leaked from a user's shell.
+            // `leaked_lua_path` has entries of Kong's Lua path that seem to come from `LUA_PATH` in
+            // a user's shell. Drop those that this clean run has too: Kong's executable is then a
+            // wrapper script that always sets them.
             let wrapper_entries =
                 kong_env::extra_lua_path_entries(&scratch.prefix(), rendered.lua_path());
             prepared
@@ -252,17 +253,19 @@ impl Trials<'_> {
         environment: &Environment,
     ) -> Option<Failure> {
         let conf = facts.conf()?;
-        let file = environment
+        let setting = environment
             .get("KONG_DECLARATIVE_CONFIG")
             .or_else(|| conf.values.get("declarative_config"))?;
+        let uses_file = !facts.database.is_used && !setting.is_empty();
         let has_load_failures = facts
             .load_failures
             .as_ref()
             .is_some_and(|failures| !failures.is_empty());
-        if facts.database.is_used || file.is_empty() || has_load_failures {
+        if !uses_file || has_load_failures {
             return None;
         }
-        let file = &facts.working_dir.join(file).to_string_lossy().into_owned();
+        let path = facts.working_dir.join(setting);
+        let file: &str = &path.to_string_lossy();
         if !Path::new(file).is_file() {
             return Some(Failure::new(
                 Code::DECLARATIVE_CONFIG_INVALID,
@@ -274,10 +277,14 @@ impl Trials<'_> {
             .run_with_conf(facts, &["config", "parse", file], environment)
             .await
             .ok()?;
+        if output.succeeded() {
+            return None;
+        }
+        // The command can also fail for reasons that say nothing about the file.
         let is_about_file = ["declarative", phrases::NOT_ENABLED, "parsing"]
             .iter()
             .any(|phrase| output.error_message().contains(phrase));
-        (!output.succeeded() && is_about_file)
+        is_about_file
             .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, output.failure_reason()))
     }
 }

@@ -42,6 +42,7 @@ const STANDARD_OUTPUT: &str = "/dev/stdout";
 pub struct NeedsSecondLog;
 
 pub struct Cure<'a> {
+    /// How Kong logs now.
     present: &'a AccessLog,
     /// The new values by key.
     pub settings: BTreeMap<&'static str, String>,
@@ -166,22 +167,23 @@ impl<'a> Cure<'a> {
     fn add_directive(&mut self, key: &'static str, directive: &str, arguments: String) {
         let value = match self.value(key) {
             "" | "off" => arguments,
-            present => format!("{present}; {directive} {arguments}"),
+            old_value => format!("{old_value}; {directive} {arguments}"),
         };
         self.settings.insert(key, value);
     }
 
     /// The key that has `log` as its only directive, and the words of its value.
     fn find_setting(&self, log: &ChosenLog) -> Option<(&'static str, Vec<&str>)> {
-        [LOCATION_LOG_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY]
-            .into_iter()
-            .find_map(|key| {
-                let value = self.value(key);
-                let words: Vec<_> = value.split_whitespace().collect();
-                let has_one_directive = !value.contains(';');
-                let path = *words.first()?;
-                (has_one_directive && path == log.name).then_some((key, words))
-            })
+        for key in [LOCATION_LOG_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY] {
+            let value = self.value(key);
+            let words: Vec<_> = value.split_whitespace().collect();
+            let has_one_directive = !value.contains(';');
+            let has_path_of_log = words.first().is_some_and(|path| *path == log.name);
+            if has_one_directive && has_path_of_log {
+                return Some((key, words));
+            }
+        }
+        None
     }
 
     /// Includes the changes so far. Empty if the key is not set.

@@ -195,10 +195,14 @@ fn add_unlisted_lua(
     for (installed_path, tree_path) in list_code_files(tree, folder) {
         let is_module_or_declaration =
             path::module_stem(&installed_path).is_some() || installed_path == DECLARATION_FILE;
-        let is_listed = listed_sources.contains(&tree_path) || has_file(list, &installed_path);
-        if !is_module_or_declaration || is_listed {
+        if !is_module_or_declaration {
             continue;
         }
+        let is_listed = listed_sources.contains(&tree_path) || has_file(list, &installed_path);
+        if is_listed {
+            continue;
+        }
+        // A *searchable* path is not hidden, and not in tests or vendored code.
         if search.is_searchable(&tree_path) && !is_in_nested_plugin(tree, folder, &installed_path) {
             list.push((installed_path, tree_path));
         }
@@ -213,6 +217,7 @@ fn has_file(list: &Listing, installed_path: &str) -> bool {
 fn is_in_nested_plugin(tree: &Tree, folder: &str, file: &str) -> bool {
     let is_file_in_kong_plugins = path::split_plugin_path(&join(folder, file)).is_some();
     let is_folder_in_kong_plugins = path::split_plugin_path(folder).is_some();
+    // For example `kong/plugins/other/util.lua` below the folder `src`.
     if is_file_in_kong_plugins && !is_folder_in_kong_plugins {
         return true;
     }

@@ -51,7 +51,7 @@ impl RockspecInfo {
         let stem = file.strip_suffix(".rockspec").unwrap_or(file);
         let spec = Rockspec::of(no_directory, stem, &globals)?;
 
-        // The last value wins, because those for a platform override the general one.
+        // `for_linux` yields a table and then its overrides for Unix and Linux, so the last wins.
         let source = |key: &str| {
             for_linux(globals.get("source"))
                 .filter_map(|part| part.get(key)?.text())
@@ -62,12 +62,14 @@ impl RockspecInfo {
             .get("description")
             .and_then(|d| d.get("license"))
             .and_then(Value::text);
-        let native = spec.native.map(|module| {
+        let needs_compiler = spec.native.map(|module| {
             packing_error(
                 Code::NATIVE_NOT_ALLOWED,
                 format!("its module {} is built from C", quote_name(&module)),
             )
         });
+        let needs_commands = spec.refusal;
+        let needs_patches = find_source_changes(&globals);
 
         Ok(Self {
             name: spec.package.to_lowercase(),
@@ -87,7 +89,7 @@ impl RockspecInfo {
                 reference: source("tag").or_else(|| source("branch")),
             },
             files: spec.modules.into_iter().map(|(_, file)| file).collect(),
-            needs_build: native.or(spec.refusal).or(find_source_changes(&globals)),
+            needs_build: needs_compiler.or(needs_commands).or(needs_patches),
         })
     }
 }

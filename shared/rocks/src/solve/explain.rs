@@ -20,6 +20,7 @@ use crate::Requirement;
 const MAX_REASONS: usize = 4;
 const MAX_LISTED_VERSIONS: usize = 5;
 
+/// PubGrub's proof, over names of rocks and sets of ranks.
 type Proof = DerivationTree<String, Ranges<usize>, &'static str>;
 
 /// A requirement that fails, and the line of the error message that explains it.
@@ -231,7 +232,11 @@ impl<'a> Walk<'a> {
             .involved
             .get(name)
             .is_some_and(|ranks| ranks.contains(&rank));
-        if !is_involved || !self.visited.insert((name, rank)) {
+        if !is_involved {
+            return;
+        }
+        let is_first_visit = self.visited.insert((name, rank));
+        if !is_first_visit {
             return;
         }
 

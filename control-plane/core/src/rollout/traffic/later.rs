@@ -3,6 +3,7 @@
 //!
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
 //! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
+//! A `rehearsal_only` operation is a dry run, so it is no change.
 
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::format_latency;
@@ -120,11 +121,11 @@ fn find_crashes(
 fn find_rises(
     state: &ClusterState,
     group: &Group,
-    node: History<'_>,
+    history: History<'_>,
     relevant_from: Timestamp,
     now: Timestamp,
 ) -> Vec<Failure> {
-    let changes = list_recent_changes(group, node, now);
+    let changes = list_recent_changes(group, history, now);
     let last_change = changes.iter().copied().max().unwrap_or_default();
     let from = relevant_from
         .max(last_change)
@@ -135,7 +136,7 @@ fn find_rises(
     let mut rises: Vec<Failure> = Vec::new();
     for at in changes {
         let change = Change {
-            node,
+            node: history,
             at,
             from,
             // Compare the node only with its own past, not with other nodes.
@@ -159,8 +160,8 @@ fn find_rises(
 }
 
 /// Lists the times of recent reloads, then those of recent revisions, each newest first.
-fn list_recent_changes(group: &Group, node: History<'_>, now: Timestamp) -> Vec<Timestamp> {
-    let reloads = node.reloads().take_while(|at| is_recent(*at, now));
+fn list_recent_changes(group: &Group, history: History<'_>, now: Timestamp) -> Vec<Timestamp> {
+    let reloads = history.reloads().take_while(|at| is_recent(*at, now));
     let revisions = group
         .configs
         .revisions
@@ -176,9 +177,9 @@ fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> 
     let recent_operations = group
         .history
         .values()
-        .filter_map(|revisions| revisions.last())
-        .filter(|revision| is_recent(revision.at, now))
-        .map(|revision| &revision.operation);
+        .filter_map(|plugin_history| plugin_history.last())
+        .filter(|entry| is_recent(entry.at, now))
+        .map(|entry| &entry.operation);
     let running_operations = group.plugins.values().flat_map(|plugin| &plugin.operation);
     recent_operations
         .chain(running_operations)

@@ -44,21 +44,23 @@ pub(in crate::state) fn reroute(
         batch::ensure_batch_can_roll_back(state, operation)?;
     }
 
-    // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
+    // The leader computed the steps from an earlier state. Fit them to the group's current nodes,
+    // without those that are leaving it.
     let group_nodes: Vec<_> = state
         .staying_nodes_of(&operation.group)
         .map(|(id, _)| id.clone())
         .collect();
     // In a removal, the nodes with an Admin API must unload the plugin first.
     step_nodes::put_admin_nodes_first(&mut steps, &state.nodes);
+    // This only saves memory.
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = state
         .operations
         .get_mut(id)
         .ok_or_else(|| superseded(id, "it is gone"))?;
-    let next = replace_remaining_steps(operation, at, from, steps);
+    let first_new_step = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
-        // Include nodes that joined after the steps were expanded.
+        // Include nodes that joined after the steps were computed.
         for node in &group_nodes {
             step_nodes::add_joining_node(operation, &state.nodes, node);
         }
@@ -74,7 +76,7 @@ pub(in crate::state) fn reroute(
     state.generation = at.index;
     Ok(vec![Event::Rerouted {
         operation: id.to_owned(),
-        step: next,
+        step: first_new_step,
     }])
 }
 
@@ -118,7 +120,7 @@ fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<
 }
 
 /// Interrupts the operation at step `from` and continues with `steps`; returns the index of the
-/// first one. Excused nodes stay excused.
+/// first one. Nodes that the operation goes on without (*excused* ones) skip the new steps too.
 pub(in crate::state) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,

@@ -29,13 +29,14 @@ pub(super) struct RouteWalk<'a> {
 }
 
 impl Servers {
-    /// The servers to ask for a rock, each with the rock's namespace.
+    /// The servers to ask for a rock, each with the rock's *namespace*: the `USER` of `USER/NAME`.
     pub(super) fn route(&self, wanted: &Requirement) -> Vec<Server> {
         let origin = self.find_origin(wanted);
         let namespace = match origin {
             Some(origin) => origin.namespace.as_deref(),
             None => wanted.namespace.as_deref(),
         };
+        // An origin may leave the server open, as when the command line names the servers.
         let servers = match origin.and_then(|origin| origin.server.as_ref()) {
             Some(server) => std::slice::from_ref(server),
             None => self.list.as_slice(),

@@ -85,7 +85,8 @@ impl Kong {
         observation.facts.ready = match readiness {
             Some(Readiness::Ready) => true,
             Some(Readiness::NotReady(_)) => false,
-            // The Status API cannot tell. Kong counts as ready if its plugins are known.
+            // The Status API cannot tell. Kong counts as ready if its plugins are known and its
+            // database is up.
             Some(Readiness::Unknown) | None => {
                 observation.loaded.is_some() && self.runtime.database_outage().ongoing().is_none()
             }
@@ -93,11 +94,15 @@ impl Kong {
     }
 
     async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
-        if self.recheck_known_outage().await.is_some() {
+        let is_database_down = self.recheck_known_outage().await.is_some();
+        if is_database_down {
             return ApiAnswers::default();
         }
-        let root = async { Some(self.read_root(&self.admin_api(prepared)?).await) };
-        let (root, readiness) = join(root, self.recent_readiness(prepared)).await;
+        let root_request = async {
+            let admin_api = self.admin_api(prepared)?;
+            Some(self.read_root(&admin_api).await)
+        };
+        let (root, readiness) = join(root_request, self.recent_readiness(prepared)).await;
         ApiAnswers {
             root,
             readiness,

@@ -1,4 +1,4 @@
-//! Words the warnings in a node's status that need no request to Kong: what its version cannot do,
+//! Builds the warnings in a node's status that need no request to Kong: what its version cannot do,
 //! what earlier changes have found, and what may override kong.conf at its next start.
 
 use kctl_agent_core::gateway::KongObservation;
@@ -52,12 +52,12 @@ impl Kong {
         is_first_change: bool,
         tree: Option<&ProcessTree>,
     ) {
-        self.notices
-            .set_start_unseen(is_first_change && !start_command::is_visible(self.prefix(), tree));
+        let should_warn = is_first_change && !start_command::is_visible(self.prefix(), tree);
+        self.notices.set_start_unseen(should_warn);
     }
 
-    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. The agent
-    /// cannot rule that out, because a variable with the same list as kong.conf leaves no trace.
+    /// The warning that a `KONG_PLUGINS` may override `names`, the list in kong.conf, at Kong's
+    /// next start. The agent cannot detect such a variable if it had the same value as kong.conf.
     fn hidden_variables_warning(&self, names: &[String]) -> Option<Failure> {
         // In a container, kctl starts Kong itself and so knows all its variables.
         if supervised::is_supervised() {
@@ -78,9 +78,10 @@ impl Kong {
         } else {
             return None;
         };
-        // Do not print a long list: many plugins are installed in several batches, so it may soon be
-        // out of date.
-        let advice = if names.iter().filter(|name| *name != "bundled").count() > MAX_NAMED {
+        // For a long list, point to kong.conf instead. Such a list is installed in several batches,
+        // so a copy in this message may soon be out of date.
+        let plugin_count = names.iter().filter(|name| *name != "bundled").count();
+        let advice = if plugin_count > MAX_NAMED {
             format!(
                 "give it the value of `plugins` in {}",
                 self.config.conf.display()

@@ -46,8 +46,9 @@ impl ConfigWorker {
         let changes_entities = !writes.is_empty() && !task.held;
         let edit = find_permitted_edit(task, diff);
 
-        // The window closes for good at the first gap in the lease. It opens before the leader's
-        // confirmation, so that no gap after the confirmation can go unnoticed.
+        // The *window* is the time in which this node may write. It closes for good if the lease
+        // lapses, because another node may get the task then. Open it before the leader's
+        // confirmation, so that no lapse after the confirmation goes unnoticed.
         let window = WriteWindow::new(&self.lease);
         let will_write = changes_entities || edit.is_some();
         if must_confirm_task(will_write) {
@@ -139,6 +140,7 @@ impl ConfigWorker {
         window: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<WriteOutcome, Failure> {
+        // This fails if the lease has lapsed since the window was opened.
         window.extend()?;
         let Some(body) = &write.body else {
             self.gateway.delete_entity(&write.id).await?;
@@ -165,6 +167,7 @@ impl ConfigWorker {
 
 /// The edit of the declarative file, if Kong has such a file and the task permits writing.
 fn find_permitted_edit<'a>(task: &ConfigTask, diff: &'a RoundDiff) -> Option<&'a Edit> {
+    // `write` asks for the user's new changes, and `heal` for reverting the changes of others.
     let only_compares = !task.write && !task.heal;
     if only_compares || task.held {
         return None;

@@ -154,13 +154,16 @@ fn patch_lists_or_explain<T>(
         return Ok(text);
     }
 
-    // Bisect for the shortest prefix of the lists that fails. Its last list is the cause.
-    // All lists together are known to fail, so the last index needs no test.
-    let indices: Vec<usize> = (0..lists.len() - 1).collect();
-    let succeeds_up_to = |last: &usize| change(&lists[..=*last]).is_some();
-    let first_failure = indices.partition_point(succeeds_up_to);
-    let (path, _) = lists[first_failure];
+    let succeeds_up_to = |last: usize| change(&lists[..=last]).is_some();
+    let (path, _) = lists[find_first_failure(lists.len(), &succeeds_up_to)];
     Err(unsafe_edit_error(document, path))
+}
+
+/// Bisects for the index of the first of `count` lists whose change fails. All lists together are
+/// known to fail, so if no earlier list is the cause, it is the last one.
+fn find_first_failure(count: usize, succeeds_up_to: &dyn Fn(usize) -> bool) -> usize {
+    let all_but_last: Vec<usize> = (0..count - 1).collect();
+    all_but_last.partition_point(|index| succeeds_up_to(*index))
 }
 
 fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {

@@ -87,11 +87,11 @@ impl Operation {
             })
             .map(|(node, _)| node.clone())
             .collect();
-        let departed = self
-            .churn
-            .take()
-            .map(|churn| churn.departed)
-            .unwrap_or_default();
+        // `churn` records the ephemeral nodes, such as pods, that left during the operation.
+        let departed = match self.churn.take() {
+            Some(churn) => churn.departed,
+            None => BTreeSet::new(),
+        };
 
         for step in &mut self.steps {
             // Ephemeral nodes that have gone are dropped first, so that they are not counted.

@@ -67,7 +67,7 @@ fn add_group_state(
 ) {
     spec.configs = config_task(state, group, node);
     if spec.configs.is_some() {
-        // The operations of these plugins wait for the result of the task.
+        // Name the plugins whose operations lack only a last comparison of their configurations.
         spec.finishing.clone_from(&group.configs.finishing);
     }
     spec.secrets.clone_from(&group.configs.secrets);
@@ -86,10 +86,10 @@ fn add_group_state(
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, spec);
 
-    // A node has one entity task. An operation's task takes precedence over the search for
-    // leftovers.
-    // The order is reversed to agree with older members, which give the task to the last plugin.
+    // Several operations may have a task for the node, which can take only one. Older members
+    // choose that of the last plugin, and all members must derive the same spec.
     spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
+    // Without such a task, the node may search Kong for entities of the leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::scan_task(state, &record.group, group, node);
     }
@@ -152,11 +152,14 @@ fn add_plugin(
         if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
             spec.rehearsals.insert(name.clone(), task);
         }
+        // Tell the test of the new release (*preflight*) that configurations may lose the values
+        // for which its schema has no field.
         if operation.policy.drops_values && plugin_spec.preflight.is_some() {
             spec.may_drop_values.insert(name.clone());
         }
         let purpose = purpose_on(operation, node);
-        if !purpose.is_change() {
+        let is_default_purpose = purpose.is_change();
+        if !is_default_purpose {
             spec.purposes.insert(name.clone(), purpose);
         }
     }

@@ -4,7 +4,8 @@
 //! encrypted, and commits a numbered *revision* that refers to it.
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
-//! revision. [`undo`] builds the request that restores an earlier revision.
+//! revision. [`undo`] builds the request that restores an earlier revision. [`forecast`] compares
+//! with Kong as it will be after planned installs.
 
 mod apply;
 mod compare;
@@ -42,6 +43,7 @@ impl ConfigService for Api {
         let request = self.accept_as_leader(request).await?;
         let change = parse_change(&request)?;
         let group = parse_allowed_group(&request.group)?;
+        // Ask only for the differences, not for a list of all configurations.
         let no_listing = None;
         let compared = self.compare_with_kong(group, change, no_listing).await?;
         // By default, an apply watches the traffic for harm. Warn now if it could not see any.
@@ -94,7 +96,8 @@ impl ConfigService for Api {
         if request.with_secrets {
             ensure_role(Role::Operator, "showing secret values")?;
         }
-        let scope = request.request.map(|scope| Scope {
+        // The caller may ask which configurations apply to a client's request with this scope.
+        let client_scope = request.request.map(|scope| Scope {
             service: non_empty(scope.service),
             route: non_empty(scope.route),
             consumer: non_empty(scope.consumer),
@@ -102,7 +105,7 @@ impl ConfigService for Api {
         });
         let listing = Some(Listing {
             with_secrets: request.with_secrets,
-            request: scope,
+            request: client_scope,
             exact_scope: request.exact_scope,
         });
 

@@ -90,7 +90,8 @@ impl InterventionRequest {
 }
 
 impl Api {
-    /// Intervenes in one operation, or in all operations of a batch if the id names one.
+    /// Intervenes in one operation, or in all operations of a batch if the id names one. A *batch*
+    /// has one operation for each plugin of a command.
     pub(super) async fn intervene(
         &self,
         request: v1::StepInRequest,
@@ -140,8 +141,11 @@ impl Api {
             }
         }
 
-        let first_success = results.iter().position(Result::is_ok);
-        results.swap_remove(first_success.unwrap_or(0))
+        match results.iter().position(Result::is_ok) {
+            Some(first_success) => results.remove(first_success),
+            // A batch is never empty.
+            None => results.remove(0),
+        }
     }
 
     async fn intervene_in_one(
@@ -164,7 +168,8 @@ impl Api {
         .await
     }
 
-    /// Expands and commits an intervention, and returns the operation as it is afterwards.
+    /// Expands and commits an intervention, and returns the operation as it is afterwards. A dry
+    /// run applies it only to a copy of the state.
     pub(super) async fn propose_intervention(
         &self,
         target: &OperationId,
@@ -192,8 +197,8 @@ impl Api {
                 })
             })?;
             if dry_run {
-                // `?` passes on a rejection of the command. What remains is the result of `view`.
-                return self.dry_run(vec![command], view).await?;
+                let operation_view = self.dry_run(vec![command], view).await?;
+                return operation_view;
             }
             match self.propose(command).await {
                 Ok(_) => break,

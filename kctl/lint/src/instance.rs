@@ -44,10 +44,13 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// Reads the changes back from the code that kctl has wrapped around the handler.
     pub fn of(package: &Package) -> Self {
-        find_module(package, "handler")
-            .map(|(_, source)| wrap::unwrap_handler(source).1)
-            .unwrap_or_default()
+        let Some((_path, source)) = find_module(package, "handler") else {
+            return Self::default();
+        };
+        let (_original_source, changes) = wrap::unwrap_handler(source);
+        changes
     }
 }
 
@@ -197,11 +200,9 @@ fn unsupported(why: String, hint: &str) -> Fault {
 
 /// Fails if the plugin has one of the [`SINGLETONS`], unless that is only `return {}`.
 fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
-    let is_empty = |source: &[u8]| {
-        tokenize(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
-    };
     for (name, what) in SINGLETONS {
-        if let Some((path, _)) = find_module(package, name).filter(|(_, source)| !is_empty(source))
+        if let Some((path, source)) = find_module(package, name)
+            && !returns_empty_table(source)
         {
             return Err(unsupported(
                 format!(
@@ -212,6 +213,11 @@ fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+fn returns_empty_table(source: &[u8]) -> bool {
+    let (tokens, _spans) = tokenize(source);
+    tokens == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
 }
 
 /// Compares the loaded instance with the request.

@@ -18,7 +18,8 @@ use crate::fail::Outcome;
 const SERVICES: [Service; 3] = [Service::Member, Service::Agent, Service::Gate];
 /// A root shell from `su` or cron may lack these in its PATH.
 const SYSTEM_PATH: &str = "/usr/sbin:/sbin:/usr/bin:/bin";
-/// The description of the unit that the removal of the Debian package leaves.
+/// Removing kctl's Debian package leaves a unit that does nothing, so that units which require it
+/// still start. Its description begins with this text.
 const PLACEHOLDER: &str = "kctl: placeholder";
 
 /// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is
@@ -53,6 +54,7 @@ pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
 /// Finds what is installed already. `kong_unit` is the systemd unit that starts Kong, if any.
 pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
     let (bin, executable) = find_executable()?;
+    // The daemons run kctl's executable through links with their own names.
     let links = SERVICES
         .map(Service::program)
         .into_iter()
@@ -113,9 +115,7 @@ fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
     let mut units = BTreeMap::new();
     for service in SERVICES {
         let show = |name| read_unit_property(service.unit(), name);
-        let is_loaded =
-            show("LoadState")? != "not-found" && !show("Description")?.starts_with(PLACEHOLDER);
-        if is_loaded || exists(&files::unit_path(service.unit())) {
+        if has_real_unit(service)? || exists(&files::unit_path(service.unit())) {
             units.insert(
                 service,
                 Unit {
@@ -126,6 +126,15 @@ fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
         }
     }
     Ok(units)
+}
+
+/// Whether systemd knows the service's unit, and that is not the [`PLACEHOLDER`].
+fn has_real_unit(service: Service) -> Result<bool, Fault> {
+    if read_unit_property(service.unit(), "LoadState")? == "not-found" {
+        return Ok(false);
+    }
+    let description = read_unit_property(service.unit(), "Description")?;
+    Ok(!description.starts_with(PLACEHOLDER))
 }
 
 pub fn read_unit_property(unit: &str, name: &str) -> Result<String, Fault> {

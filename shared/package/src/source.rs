@@ -5,7 +5,8 @@
 //! so a command can start it before it knows them.
 //!
 //! Reading copies a directory or archive into a [`Tree`] in memory, and [`layout`] finds the plugin
-//! in it. Packing is in [`pack`].
+//! in it. Packing is in [`pack`]. A *stem* is the name of the directory, or that of the archive
+//! without its extension.
 
 mod pack;
 
@@ -294,8 +295,9 @@ fn find_parent_rockspec(
     chosen: &ChosenPlugin,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    if let Some(inner_rockspec) = &chosen.version
-        && inner_rockspec.lists_plugin
+    // `chosen.version` comes from a rockspec inside `dir`, and says whether that lists the plugin.
+    if let Some(version) = &chosen.version
+        && version.lists_plugin
     {
         return None;
     }

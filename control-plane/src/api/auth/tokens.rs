@@ -59,21 +59,17 @@ pub(super) fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPur
         .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
 
-    let group = if request.group.is_empty() {
-        None
-    } else {
-        Some(request::parse_group(&request.group)?)
-    };
+    // An empty name means the default group for a node, but all groups for a person.
+    let group = request::parse_group(&request.group)?;
+    let is_limited_to_group = !request.group.is_empty();
     // `role` is either the kind of machine that joins, or the role of a person.
     Ok(match JoinRole::parse(&request.role) {
-        Some(JoinRole::Node) => TokenPurpose::Nodes {
-            group: request::parse_group(&request.group)?,
-            uses,
-        },
+        Some(JoinRole::Node) => TokenPurpose::Nodes { group, uses },
         Some(JoinRole::Member) => TokenPurpose::Members { uses },
         None => TokenPurpose::Requests {
             role: request.role.parse()?,
-            group,
+            group: is_limited_to_group.then_some(group),
+            // The first login does not exchange this token for another one.
             once: false,
         },
     })

@@ -91,7 +91,15 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
             other: None,
             path: String::new(),
         });
+    // The *watch* checks whether the revision harms clients. Its outcome is empty until it ends.
     let outcome = revision.outcome().cloned().unwrap_or_default();
+    // A sentence such as "212 requests, no errors".
+    let traffic_summary = if revision.watch.is_some() {
+        outcome.checked
+    } else {
+        // Only a cluster with older members stores a revision without a watch.
+        OLDER_MEMBER.into()
+    };
     v1::ConfigRevisionView {
         number: revision.number,
         count: revision.count,
@@ -103,12 +111,7 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
         // The caller sets these two for the newest revision.
         waiting: None,
         watching: false,
-        // Only a cluster with older members stores a revision without watching its traffic.
-        checked: if revision.watch.is_some() {
-            outcome.checked
-        } else {
-            OLDER_MEMBER.into()
-        },
+        checked: traffic_summary,
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
         undo_error: outcome.undo_failure.as_ref().map(error),

@@ -151,19 +151,12 @@ fn run(
     let (lua, budget) = vm::new(libraries)?;
     let host = create_host(&lua, sources, job, files, sink, &budget)?;
 
-    // boot.lua builds Kong's environment, and meta.lua the checks of schemas. `doubt` tracks
-    // whether the plugin has used something simulated, so that an error may be the linter's own.
-    let compile = |source: &str, name: &str| {
-        lua.load(source)
-            .set_name(format!("={name}"))
-            .into_function()
-    };
     budget.renew(MAX_INSTRUCTIONS);
-    let environment: Table = compile(BOOT, "boot")?.call(&host)?;
-    let validators: LuaValue = load_builtin(&lua, "validators")?.call("validators")?;
-    let version: Table = load_builtin(&lua, "version")?.call("version")?;
-    let meta: Table =
-        compile(META, "meta")?.call((&host, environment.get::<Table>("doubt")?, validators))?;
+    let SimulatedKong {
+        environment,
+        schema_checks,
+        version_module,
+    } = simulate_kong(&lua, &host)?;
 
     // Each module of the plugin gets a new budget of instructions.
     let module_budget = Rc::clone(&budget);
@@ -174,12 +167,9 @@ fn run(
     host.set("loading", create_sender(&lua, sink, loading)?)?;
 
     // The script catches the plugin's errors. An error that arrives here is the linter's own.
-    let outcome = compile(script, "judge")?.call::<()>((
-        &host,
-        &environment,
-        meta,
-        version.get::<Function>("clean")?,
-    ));
+    let main = compile(&lua, script, "judge")?;
+    let normalize_version: Function = version_module.get("clean")?;
+    let outcome = main.call::<()>((&host, &environment, schema_checks, normalize_version));
     if let Err(error) = outcome {
         sink(script_failure_message(&error));
     }
@@ -192,6 +182,38 @@ fn run(
         facts: environment.get("facts")?,
         _lua: lua,
     })
+}
+
+/// The Lua tables that a script works with.
+struct SimulatedKong {
+    /// What Kong offers a plugin, and a record of what the plugin did there.
+    environment: Table,
+    schema_checks: Table,
+    /// Parses version strings.
+    version_module: Table,
+}
+
+fn simulate_kong(lua: &Lua, host: &Table) -> mlua::Result<SimulatedKong> {
+    let environment: Table = compile(lua, BOOT, "boot")?.call(host)?;
+    // These two modules are the stand-in's. As with `require`, each gets its name as an argument.
+    let validators: LuaValue = load_builtin(lua, "validators")?.call("validators")?;
+    let version_module: Table = load_builtin(lua, "version")?.call("version")?;
+
+    let build_schema_checks = compile(lua, META, "meta")?;
+    // Tracks whether the plugin has used something simulated, so that an error may be the linter's.
+    let doubt: Table = environment.get("doubt")?;
+    let schema_checks: Table = build_schema_checks.call((host, doubt, validators))?;
+    Ok(SimulatedKong {
+        environment,
+        schema_checks,
+        version_module,
+    })
+}
+
+fn compile(lua: &Lua, source: &str, name: &str) -> mlua::Result<Function> {
+    lua.load(source)
+        .set_name(format!("={name}"))
+        .into_function()
 }
 
 fn finding_message(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {

@@ -36,7 +36,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     };
     let mut changes =
         PluginChanges::find(ctx, &mut files, &args.plugins, &FlowArgs::default()).await?;
-    let mut plan = plan::make(ctx, &files, &mut changes, Timing::Later).await?;
+    let time_of_apply = Timing::Later;
+    let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
     if ctx.printer.is_table() {
         warn(&plan.report.warnings);
     }
@@ -78,7 +79,8 @@ async fn rehearse(
     let mut rehearsals = Rehearsals::default();
     let mut plugins = Vec::new();
     for (plugin, install) in changes.installs.iter().zip(installs) {
-        if install.values_first {
+        let needs_new_values_before_install = install.values_first;
+        if needs_new_values_before_install {
             rehearsals.lines.push(format!(
                 "▲ {} is not rehearsed: it rejects the values that Kong has now",
                 install.plugin
@@ -87,10 +89,11 @@ async fn rehearse(
             plugins.push(plugin.clone());
         }
     }
-    for plugins in plugins.chunks(MAX_BATCH) {
+    for batch in plugins.chunks(MAX_BATCH) {
+        // Each batch needs a new request id, or the leader would take it for a retry.
         let mut options = changes.fresh_options();
         options.request.rehearse = true;
-        rehearsals.add(ctx, plugins.to_vec(), &options).await?;
+        rehearsals.add(ctx, batch.to_vec(), &options).await?;
     }
     Ok(rehearsals)
 }

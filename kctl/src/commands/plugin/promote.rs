@@ -1,7 +1,8 @@
 //! `kctl plugin promote`: an install whose source is the release that another group runs.
 //!
 //! It downloads each release from the source group, warns if it does not run well there, and then
-//! takes the steps of [`super::install`] for the target group.
+//! takes the steps of [`super::install`] for the target group. In all functions, `source` is the
+//! plugin as the source group has it.
 
 use kctl_package::{Package, find_shadowed_kong};
 use kctl_shared::attention::join_names;
@@ -45,6 +46,7 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let mut candidates = Vec::new();
     for (name, version) in wanted {
         let source = get_plugin(ctx, name, &args.from).await?;
+        // Fails while an operation changes the plugin there, or if it has another version.
         ensure_settled(&source, version)?;
         candidates.push(prepare_candidate(ctx, &args, name, &source, &mut options).await?);
         sources.push(source);
@@ -79,6 +81,7 @@ async fn prepare_candidate(
 ) -> Outcome<Candidate> {
     let package = release::download(&ctx.client, &source.digest, &source.version).await?;
     print_contents("found", &package);
+    // A plugin in Go must not lose the options that its server has in the target group.
     ensure_options_are_kept(ctx, &package, &options.request).await?;
 
     let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
@@ -122,13 +125,15 @@ async fn inherits_set_nginx(
     source: &PluginView,
     target_group: &str,
 ) -> Outcome<bool> {
-    if source.nginx.is_empty() {
+    let needs_nginx_settings = !source.nginx.is_empty();
+    if !needs_nginx_settings {
         return Ok(false);
     }
     let installed = group_plugins(ctx, target_group).await?;
     let has_chosen = installed
         .iter()
-        .any(|plugin| plugin.name == source.name && (plugin.set_nginx || !plugin.nginx.is_empty()));
+        .filter(|plugin| plugin.name == source.name)
+        .any(|plugin| plugin.set_nginx || !plugin.nginx.is_empty());
     Ok(!has_chosen)
 }
 

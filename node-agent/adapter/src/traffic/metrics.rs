@@ -103,37 +103,39 @@ impl Metrics {
         find_route: impl Fn(&str) -> Option<RouteKey>,
     ) -> Option<Vec<Batch>> {
         let Some(counters) = scrape.counters else {
-            self.failures += 1;
-            if self.failures >= MAX_FAILURES {
-                *self = Self::default();
-            }
+            self.record_failure();
             return None;
         };
         self.failures = 0;
         self.has_times = counters.has_times();
 
-        let previous = self.previous.take();
-        let had_statuses = previous
-            .as_ref()
-            .is_some_and(|(_, earlier)| earlier.has_statuses());
-        if !had_statuses {
+        let started_at = scrape.period.earliest;
+        let Some((previous_at, earlier)) = self.previous.take() else {
+            self.restart_coverage(&counters);
+            self.previous = Some((started_at, counters));
+            return None;
+        };
+        if !earlier.has_statuses() {
             self.restart_coverage(&counters);
         }
 
-        let mut responses = None;
-        if let Some((previous_at, earlier)) = previous {
-            // The previous scrape may have lacked the responses of its last second.
-            let period = Period {
-                earliest: previous_at.minus_ms(SYNC_MS),
-                latest: scrape.period.latest,
-            };
-            let batches = subtract_counters(&counters, &earlier, period, &find_route);
-            self.remember_routes(&batches);
-            self.judge_coverage(&batches, scrape.period.earliest.since(previous_at));
-            responses = Some(batches);
+        // The previous scrape may have lacked the responses of its last second.
+        let period = Period {
+            earliest: previous_at.minus_ms(SYNC_MS),
+            latest: scrape.period.latest,
+        };
+        let batches = subtract_counters(&counters, &earlier, period, &find_route);
+        self.remember_routes(&batches);
+        self.judge_coverage(&batches, started_at.since(previous_at));
+        self.previous = Some((started_at, counters));
+        Some(batches)
+    }
+
+    fn record_failure(&mut self) {
+        self.failures += 1;
+        if self.failures >= MAX_FAILURES {
+            *self = Self::default();
         }
-        self.previous = Some((scrape.period.earliest, counters));
-        responses
     }
 
     fn restart_coverage(&mut self, counters: &ResponseCounters) {

@@ -41,14 +41,15 @@ impl KongConf {
                 lines: entry.line.numbers.clone(),
                 value,
             };
-            let index = *index_by_key.entry(&entry.key).or_insert_with(|| {
+            if let Some(&index) = index_by_key.get(entry.key.as_str()) {
+                keys[index].settings.push(setting);
+            } else {
+                index_by_key.insert(&entry.key, keys.len());
                 keys.push(DuplicateKey {
                     key: entry.key.clone(),
-                    settings: Vec::new(),
+                    settings: vec![setting],
                 });
-                keys.len() - 1
-            });
-            keys[index].settings.push(setting);
+            }
         }
         keys.retain(|repeated| repeated.settings.len() > 1);
         keys
@@ -153,11 +154,10 @@ fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
             all.push(setting);
         }
     }
-    let can_merge = all
+    let is_one_repeatable_directive = all
         .iter()
-        .all(|setting| setting.key == key && setting.is_repeatable())
-        && find_contradiction(&all).is_none();
-    if !can_merge {
+        .all(|setting| setting.key == key && setting.is_repeatable());
+    if !is_one_repeatable_directive || find_contradiction(&all).is_some() {
         return None;
     }
     let (first, rest) = all.split_first()?;

@@ -16,6 +16,7 @@ pub const TEMPLATE_OPTION: &str = "--nginx-conf";
 /// variables.
 const PLAIN_START: &str = "pids/plain-start.pid";
 
+/// The commands that may start Kong, each split into words. `tree` is `None` while Kong is down.
 fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
     let mut commands = Unit::of(prefix, tree)
         .map(|unit| unit.commands())
@@ -37,13 +38,21 @@ pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
 
 /// Reads `--nginx-conf PATH` or `--nginx-conf=PATH`.
 fn template_in(words: &[String]) -> Option<&str> {
-    let path = words.iter().enumerate().find_map(|(at, word)| {
-        match word.strip_prefix(TEMPLATE_OPTION)? {
-            "" => words.get(at + 1).map(String::as_str),
-            joined => joined.strip_prefix('='),
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        if word == TEMPLATE_OPTION {
+            return words.next().map(|path| trim_shell_syntax(path));
         }
-    });
-    path.map(|path| path.trim_matches(['"', '\'', ';']))
+        if let Some((TEMPLATE_OPTION, path)) = word.split_once('=') {
+            return Some(trim_shell_syntax(path));
+        }
+    }
+    None
+}
+
+/// A word from a script of `sh -c` may look like `'/etc/template';`.
+fn trim_shell_syntax(word: &str) -> &str {
+    word.trim_matches(['"', '\'', ';'])
 }
 
 /// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between

@@ -1,9 +1,12 @@
-//! Invents requests for the *sampled* routes, on which a rehearsal tests a plugin's configurations,
-//! and makes sure that each request reaches its route.
+//! Invents the requests of a *rehearsal*, which compares two releases of a plugin in temporary
+//! Kongs. It tests the plugin on some *sampled* routes, and each request must reach its route.
 //!
-//! In doubt, the route is *pinned*: it demands a header that only its own requests have, and it
-//! outranks the other routes. But the user's own requests, the *probes*, must find their routes
-//! unchanged. So if a sampled route is also *probed*, a copy of it is pinned.
+//! A route's [`Condition`] is what it demands of a request, such as a host and a path. A [`Draft`]
+//! is a request that is still being built.
+//!
+//! If a request may go astray, the route is *pinned*: it demands a header that only its own
+//! requests have, and it outranks the other routes. But the user's own requests, the *probes*, must
+//! find their routes unchanged. So if a sampled route is also *probed*, a copy of it is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +62,7 @@ pub fn plan_visits<'a>(
         .collect()
 }
 
-/// All that a sampled route shares the rehearsal's router with.
+/// The routes and probes that a sampled route may collide with, and the means to pin it.
 struct Routing<'a> {
     rivals: Vec<Rival<'a>>,
     probes: Vec<Draft>,
@@ -153,9 +156,10 @@ fn surely_outranks(route: &Route, rival: &Route, request: &Draft) -> bool {
     let differs_only_in_paths = ["methods", "hosts", "headers"]
         .iter()
         .all(|field| route.row[field] == rival.row[field]);
+    if !differs_only_in_paths {
+        return false;
+    }
     let rival_has_one_prefix =
         row::texts(&rival.row["paths"]).len() == 1 && !rival.has_regex_path();
-    differs_only_in_paths
-        && rival_has_one_prefix
-        && route.prefix_length(request) > rival.prefix_length(request)
+    rival_has_one_prefix && route.prefix_length(request) > rival.prefix_length(request)
 }

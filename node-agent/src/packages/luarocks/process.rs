@@ -108,12 +108,13 @@ fn prepare_command(
 /// LuaRocks also loads modules from /usr/local/share/lua, which Kong's package gives to Kong's
 /// user. That user could then run code as root.
 fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
-    if work_dir.rights.drops_root() {
+    let switches_to_other_user = work_dir.rights.drops_root();
+    if switches_to_other_user {
         return false;
     }
-    let has_other_owner = |path: &Path| guarded::find_other_owner(path).is_some();
-    let is_system_luarocks = !has_other_owner(bin);
-    is_system_luarocks && has_other_owner(Path::new("/usr/local/share/lua"))
+    let is_controlled_by_root = |path: &Path| guarded::find_other_owner(path).is_none();
+    let is_system_luarocks = is_controlled_by_root(bin);
+    is_system_luarocks && !is_controlled_by_root(Path::new("/usr/local/share/lua"))
 }
 
 /// The beginning of the command's standard error or, if that is empty, of its standard output.

@@ -1,7 +1,8 @@
 //! [`ConfigSet`]: the plugin configurations that kctl manages for a group of Kong nodes. The
 //! control plane stores the set, and agents compare it with their Kong.
 //!
-//! - An *entry* is a configuration in the set, and an *entity* is a configuration in Kong.
+//! - An *entry* is a configuration in the set, and an *entity* is a configuration in Kong. A
+//!   [`KongSnapshot`] has one *row* for each entity.
 //! - kctl *owns* an entity if the set lists its id. It changes and deletes only those. An *adopted*
 //!   entity is one that kctl took over from another tool.
 //! - A *scope* names the *objects* (service, route, consumer) that a configuration is limited to.
@@ -166,8 +167,8 @@ impl ConfigSet {
                 .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
-    /// Puts back the values that [`Entry::fit`] removed because the running releases have no fields
-    /// for them. `configs_before_fit` has the entries' original configurations, by id.
+    /// Before a comparison, [`Entry::fit`] removes the values for which a plugin's running release
+    /// has no field. This puts them back from `configs_before_fit`, which is keyed by id.
     pub(super) fn carry_over(
         &mut self,
         configs_before_fit: &BTreeMap<String, PackedJson>,
@@ -210,20 +211,18 @@ pub(super) fn follow_renames(
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
         let Some(id) = &entry.id else { continue };
+        let stored_scope = parents.get(id);
+        let entity = rows.get(id).filter(|row| row.plugin == entry.name);
         for kind in ScopeKind::ALL {
             let Some(reference) = entry.scope.get(kind) else {
                 continue;
             };
+            let stored_id = stored_scope.and_then(|scope| scope.get(kind));
+            let surviving_id = stored_id.and_then(|id| index.find(kind, id).ok());
             let id_by_name = index.find(kind, reference).ok();
-            let stored_id = parents
-                .get(id)
-                .and_then(|scope| index.find(kind, scope.get(kind)?).ok());
             // Without a database, a renamed object can have a new id too.
-            let live_id = rows
-                .get(id)
-                .filter(|row| row.plugin == entry.name)
-                .and_then(|row| row.scope.get(kind));
-            let Some(object_id) = stored_id.or(id_by_name).or(live_id) else {
+            let id_by_entity = entity.and_then(|row| row.scope.get(kind));
+            let Some(object_id) = surviving_id.or(id_by_name).or(id_by_entity) else {
                 continue;
             };
             let was_renamed = Some(object_id) != id_by_name;

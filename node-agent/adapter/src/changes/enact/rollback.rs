@@ -38,30 +38,27 @@ impl Kong {
 
         let change = self.rollback_change(before);
         let prepared = self.read_prepared()?;
-        let tree = ProcessTree::of(self.prefix());
-        let (_, edited) = self.read_and_edit_conf(&change)?;
-        let names = self.parse_plugin_names(&edited)?;
+        let processes = ProcessTree::of(self.prefix());
+        let is_running = processes.is_some();
+        let (_, restored_conf) = self.read_and_edit_conf(&change)?;
+        let names = self.parse_plugin_names(&restored_conf)?;
 
-        if tree.is_some() {
+        if is_running {
             self.check_posted_config_survives(&prepared, &names).await?;
         }
 
         // Restore the files before requiring a running Kong, so that its next start uses the former
         // configuration.
-        let cli = self.cli(tree.as_ref())?;
-        let master = tree.as_ref().map(|tree| tree.master);
+        let cli = self.cli(processes.as_ref())?;
+        let master = processes.as_ref().map(|tree| tree.master);
         let environment = self
-            .infer_environment(&cli, &edited, &prepared, before, master)
+            .infer_environment(&cli, &restored_conf, &prepared, before, master)
             .await?;
         self.write_conf_and_declarative_file(&change, before)?;
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
 
-        // Start a Kong that the agent's own restart has left down: either the new configuration did
-        // not start, or the agent ended during the restart.
-        let is_down_after_restart =
-            tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us());
-        if is_down_after_restart {
+        if !is_running && self.may_be_down_from_own_restart() {
             return self
                 .start_and_prove(before, &cli, &prepared, &environment, progress)
                 .await;
@@ -81,6 +78,13 @@ impl Kong {
         .map_err(ReloadFailure::into_failure)
     }
 
+    /// Whether the agent's own restart may have left Kong down: either the new configuration did
+    /// not start, or the agent ended during the restart.
+    fn may_be_down_from_own_restart(&self) -> bool {
+        let restarts_for_every_change = self.must_restart();
+        restarts_for_every_change || self.state_file.snapshot().stopped_by_us()
+    }
+
     /// Fails only if a posted configuration is known to use a plugin that `names` lacks. Such a
     /// configuration outlasts a restart, so kong.conf must keep the plugin.
     async fn check_posted_config_survives(
@@ -88,7 +92,8 @@ impl Kong {
         prepared: &KongEnv,
         names: &[String],
     ) -> Result<(), Failure> {
-        let check = self.check_posted_config_allows(prepared, names, IfBroken::Reload);
+        let if_admin_api_is_broken = IfBroken::Reload;
+        let check = self.check_posted_config_allows(prepared, names, if_admin_api_is_broken);
         match check.await {
             Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
             _ => Ok(()),
@@ -130,15 +135,15 @@ impl Kong {
     /// Restores the files after a failure that came before the reload signal. They then match the
     /// running Kong again, so a later reload changes nothing.
     pub(super) async fn restore_files(&self, plan: &ChangePlan<'_>) {
-        let restored = match self
-            .write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)
-        {
-            Ok(()) => self.prepare(&plan.cli, &plan.environment).await,
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = restored.and_then(|()| self.state_file.clear_pending_edit()) {
+        if let Err(failure) = self.try_restore_files(plan).await {
             tracing::warn!(%failure, "the files could not be restored yet");
         }
+    }
+
+    async fn try_restore_files(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
+        self.write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)?;
+        self.prepare(&plan.cli, &plan.environment).await?;
+        self.state_file.clear_pending_edit()
     }
 
     /// The edit that restores `before`. The state file's `pending` record has the plugin names that

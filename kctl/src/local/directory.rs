@@ -1,4 +1,5 @@
 //! Creates, checks and locks the directory in which `--local` keeps its data (`KCTL_LOCAL_DIR`).
+//! With `--local`, kctl needs no cluster: it runs a control-plane *member* and an agent itself.
 //!
 //! ```text
 //! local.toml                where Kong is; the keys of an agent's configuration
@@ -107,7 +108,7 @@ fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
 }
 
 /// Fails if kctl runs as root and another user can change the directory (an *exposure*). That user
-/// could make root run any executable, because local.toml names Kong's.
+/// could make root run any executable, because local.toml has the path of `kong`.
 fn check_exposure(root: &Path) -> Result<(), Fault> {
     let Some(exposure) = find_exposure(root) else {
         return Ok(());
@@ -119,18 +120,18 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
         return Err(other_owner_error(root, metadata.uid()));
     }
 
-    let is_used = root.join("state").exists();
+    let has_earlier_data = root.join("state").exists();
     let is_only_parent_exposed =
         metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0);
     // Only warn: Kong already loads plugins from here, and the user must be able to remove them.
-    if is_used && is_only_parent_exposed {
+    if has_earlier_data && is_only_parent_exposed {
         eprintln!(
             "▲ {exposure}, so others can replace {}; give that directory to root alone",
             root.display()
         );
         return Ok(());
     }
-    let hint = if is_used {
+    let hint = if has_earlier_data {
         "check its files, and close it with chmod go-w"
     } else {
         "unset KCTL_LOCAL_DIR, or set it to a directory that only root can change"
@@ -307,13 +308,14 @@ impl Directory {
 
         // The file has a line that identifies the command, followed by its request id.
         let path = self.unfinished_file();
-        let command_key = format!("{command_key} {:?}\n", flow.reason);
-        let earlier_id = fs::read_to_string(&path)
-            .ok()
-            .and_then(|text| Some(text.strip_prefix(&command_key)?.to_owned()));
-        let id = earlier_id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+        let first_line = format!("{command_key} {:?}\n", flow.reason);
+        let earlier_text = fs::read_to_string(&path).unwrap_or_default();
+        let id = match earlier_text.strip_prefix(&first_line) {
+            Some(earlier_id) => earlier_id.to_owned(),
+            None => uuid::Uuid::now_v7().to_string(),
+        };
         flow.request_id = Some(id.clone());
-        write_private(&path, format!("{command_key}{id}").as_bytes())
+        write_private(&path, format!("{first_line}{id}").as_bytes())
             .map_err(|error| directory_error(&path, error))
     }
 

@@ -11,7 +11,7 @@ use kctl_shared::suggestion::{SuggestedCommand, find_commands};
 
 use crate::command_effect::Effect;
 
-/// What stands between two clauses. A separator comes before those that are its prefix.
+/// What stands between two clauses. The first match wins, so "; or " comes before "; ".
 const CLAUSE_SEPARATORS: [&str; 4] = ["; or ", ", or ", "; ", ". "];
 /// What stands between the columns of a line, such as a message and its code.
 const COLUMN_GAP: &str = "  ";
@@ -106,25 +106,34 @@ fn find_clause(line: &str, command: Range<usize>) -> Option<Range<usize>> {
         return Some(column_start + list.len()..command.end);
     }
 
-    let previous_separator = CLAUSE_SEPARATORS
-        .iter()
-        .filter_map(|separator| before.rfind(separator))
-        .max();
-    let next_separator = CLAUSE_SEPARATORS
-        .iter()
-        .filter_map(|separator| after.find(separator).map(|at| at..at + separator.len()))
-        .min_by_key(|separator| separator.start);
+    // All positions below refer to `line`.
+    let previous_separator = find_last_separator(before).map(|at| column_start + at);
+    let next_separator =
+        find_first_separator(after).map(|at| command.end + at.start..command.end + at.end);
+    let sentence_end = command.end + after.trim_end_matches('.').len();
     match (previous_separator, next_separator) {
         // "A; CLAUSE; B" becomes "A; B".
-        (Some(previous), Some(next)) => Some(column_start + previous..command.end + next.start),
+        (Some(previous), Some(next)) => Some(previous..next.start),
         // "A; CLAUSE." becomes "A."
-        (Some(previous), None) => {
-            Some(column_start + previous..command.end + after.trim_end_matches('.').len())
-        }
+        (Some(previous), None) => Some(previous..sentence_end),
         // "CLAUSE; B" becomes "B".
-        (None, Some(next)) => Some(column_start..command.end + next.end),
+        (None, Some(next)) => Some(column_start..next.end),
         (None, None) => None,
     }
+}
+
+fn find_last_separator(text: &str) -> Option<usize> {
+    CLAUSE_SEPARATORS
+        .iter()
+        .filter_map(|separator| text.rfind(separator))
+        .max()
+}
+
+fn find_first_separator(text: &str) -> Option<Range<usize>> {
+    CLAUSE_SEPARATORS
+        .iter()
+        .filter_map(|separator| text.find(separator).map(|at| at..at + separator.len()))
+        .min_by_key(|separator| separator.start)
 }
 
 #[cfg(test)]

@@ -51,8 +51,8 @@ struct Attempt {
     grant: Grant,
     /// Why the agent has given up under this grant.
     failure: Option<Failure>,
-    /// Releases that passed the preflight, newest last. `None` means that the list passed without
-    /// the plugin.
+    /// Releases that passed the preflight, newest last. `None` stands for a removal: Kong
+    /// passed without the plugin.
     passed: Vec<Option<ReleaseRef>>,
     /// Those of `passed` with which a scratch Kong also started.
     #[serde(default)]
@@ -224,7 +224,8 @@ impl Attempts {
         };
         attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
-        let pause = (MIN_PAUSE_MS << attempt.waits_in_a_row.min(MAX_DOUBLINGS)).min(max_pause);
+        let doublings = attempt.waits_in_a_row.min(MAX_DOUBLINGS);
+        let pause = (MIN_PAUSE_MS << doublings).min(max_pause);
         attempt.waits_in_a_row += 1;
         attempt.not_before = now.plus_ms(pause);
     }
@@ -251,8 +252,9 @@ impl Attempts {
         }
     }
 
-    /// Fails each plugin whose report has a failure. It gets no try alone, because it may fail only
-    /// beside another new release. The preflight of the other plugins stays due.
+    /// Gives up at once on each plugin whose rehearsal has failed. A retry alone could hide
+    /// a fault that shows only together with another new release. The other plugins still need
+    /// their preflight.
     pub fn record_failed_rehearsals(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,

@@ -99,6 +99,7 @@ impl ProcessTree {
                     draining: title.starts_with(DRAINING_TITLE),
                 });
             } else if title.starts_with(MASTER_TITLE) {
+                // A new worker has not changed its title yet.
                 tree.starting += 1;
             }
         }
@@ -203,11 +204,10 @@ fn list_open_files(process: &Process) -> Vec<FDTarget> {
 
 /// The inodes of all listening TCP sockets in the network namespace of `process`.
 fn list_listening_inodes(process: &Process) -> Vec<u64> {
-    let sockets = [process.tcp(), process.tcp6()]
-        .into_iter()
-        .flatten()
-        .flatten();
+    let mut sockets = process.tcp().unwrap_or_default();
+    sockets.extend(process.tcp6().unwrap_or_default());
     sockets
+        .iter()
         .filter(|socket| socket.state == TcpState::Listen)
         .map(|socket| socket.inode)
         .collect()
@@ -228,10 +228,13 @@ fn title(process: &Process) -> String {
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     // Before Kong 0.9, the file is directly in the prefix.
     let files = ["pids/nginx.pid", "nginx.pid"].map(|name| prefix.join(name));
-    let (text, path) = files
-        .into_iter()
-        .find_map(|path| Some((guarded::read_to_string(&path).ok()?, path)))?;
-    Some((path, text.trim().parse().ok()?))
+    for path in files {
+        if let Ok(text) = guarded::read_to_string(&path) {
+            let pid = text.trim().parse().ok()?;
+            return Some((path, pid));
+        }
+    }
+    None
 }
 
 fn find_master(prefix: &Path) -> Option<(Process, Rights)> {
@@ -273,8 +276,9 @@ fn prefix_in(title: &str) -> Option<PathBuf> {
 
 /// The rights of `process`, if it is the master of `prefix`.
 fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
-    let title = title(process);
-    if !is_same_path(&prefix_in(&title)?, prefix) {
+    let own_title = title(process);
+    let own_prefix = prefix_in(&own_title)?;
+    if !is_same_path(&own_prefix, prefix) {
         return None;
     }
     let stat = process.stat().ok()?;
@@ -282,7 +286,7 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
         return None;
     }
     // A freshly forked worker still has the title of its parent, the master.
-    let is_new_worker = Process::new(stat.ppid).is_ok_and(|parent| self::title(&parent) == title);
+    let is_new_worker = Process::new(stat.ppid).is_ok_and(|parent| title(&parent) == own_title);
     if is_new_worker {
         return None;
     }
@@ -311,22 +315,22 @@ fn children(master: &Process) -> Vec<Process> {
         .collect()
 }
 
-/// All processes below `pid`, deepest last.
+/// All processes below `pid`, each after its parent.
 pub fn descendants(pid: i32) -> Vec<i32> {
-    let mut found = Vec::new();
+    let mut all_pids = Vec::new();
     let mut to_visit = vec![pid];
     while let Some(next) = to_visit.pop() {
         let Ok(process) = Process::new(next) else {
             continue;
         };
         let pids: Vec<i32> = children(&process).iter().map(Process::pid).collect();
-        found.extend(&pids);
+        all_pids.extend(&pids);
         to_visit.extend(pids);
     }
-    found
+    all_pids
 }
 
-/// Effective user, group and supplementary groups of a process.
+/// A process's effective user, and its groups: the supplementary ones and the effective one.
 pub fn credentials(pid: i32) -> Option<(u32, Vec<u32>)> {
     let status = Process::new(pid).ok()?.status().ok()?;
     let mut groups = status.groups;

@@ -1,5 +1,8 @@
 //! Links the files of the wanted releases into a *link directory* for Kong's Lua path, and tests
 //! that Kong can load them. This runs before Kong's start, and before kong.conf is changed.
+//!
+//! [`NextStep`] says what the caller does next. On a host it `Exits`, and systemd starts Kong.
+//! In a container it `StartsKong` itself. The [`Ledger`] is the agent's state file.
 
 use std::path::PathBuf;
 

@@ -145,7 +145,11 @@ pub(super) async fn request_spec(
                 return Ok(spec);
             }
             // Retry even after a rejection: a new cluster may not have stored its tokens yet.
-            Err(fault) => poller.pause().await.map_err(|TimedOut| fault)?,
+            Err(fault) => {
+                if let Err(TimedOut) = poller.pause().await {
+                    return Err(fault);
+                }
+            }
         }
     }
 }
@@ -182,8 +186,10 @@ pub(crate) async fn report_failed_start(
 /// Asks all members at once. Returns the first current spec, or else the newest of all, with the
 /// index of its source.
 async fn ask_all_members(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
-    let ask = |(member, source): (usize, _)| async move { (member, BootSource::ask(source).await) };
-    let mut answers: FuturesUnordered<_> = sources.iter().enumerate().map(ask).collect();
+    let mut answers = FuturesUnordered::new();
+    for (member, source) in sources.iter().enumerate() {
+        answers.push(async move { (member, source.ask().await) });
+    }
     let mut specs = Vec::new();
     let mut faults = Vec::new();
     while let Some((member, answer)) = answers.next().await {
@@ -194,6 +200,7 @@ async fn ask_all_members(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fa
         }
     }
 
+    // The generation grows with each change, and the epoch with each restore of the cluster.
     let newest = specs
         .into_iter()
         .max_by_key(|(_, spec)| (spec.epoch, spec.generation));

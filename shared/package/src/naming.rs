@@ -74,11 +74,11 @@ pub(super) fn guess_name(
     options: &LoadOptions,
 ) -> Result<PluginName, Fault> {
     let packages = rockspecs.iter().map(|r| r.package.as_str());
-    let outer_names = dir_names.iter().copied().chain(packages);
-    let prefixed_names = outer_names
+    let dir_and_rock_names = dir_names.iter().copied().chain(packages);
+    let prefixed_names = dir_and_rock_names
         .filter_map(|name| name.strip_prefix("kong-plugin-"))
         .map(without_version);
-    let dir_names = dir_names
+    let specific_dir_names = dir_names
         .iter()
         .copied()
         .filter(|name| !is_generic_folder(name));
@@ -87,7 +87,7 @@ pub(super) fn guess_name(
     candidates.extend(name_from_requires(files));
     candidates.extend(prefixed_names.map(str::to_owned));
     candidates.extend(schema_name(files));
-    for dir_name in dir_names {
+    for dir_name in specific_dir_names {
         // A mirror of a repository may be in a directory called `OWNER+REPOSITORY`.
         let repository = dir_name.rsplit('+').next().unwrap_or(dir_name);
         candidates.push(without_version(repository).to_owned());
@@ -119,7 +119,7 @@ pub(super) fn is_generic_folder(path: &str) -> bool {
 }
 
 /// A name that distinguishes the plugin in a directory from others of the same tree; empty if there
-/// is none.
+/// is none. For example, `all/kong-plugin-foo-1.2/src` gives `foo`.
 pub(super) fn folder_name(mut path: &str) -> &str {
     while is_generic_folder(path) {
         path = path.rsplit_once('/').map_or("", |(above, _)| above);
@@ -135,22 +135,28 @@ fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {
         .map(|(_, bytes)| bytes.as_slice())
 }
 
+fn has_module(files: &[(String, Vec<u8>)], module: &str) -> bool {
+    let path = module.replace('.', "/");
+    let possible_files = [format!("{path}.lua"), format!("{path}/init.lua")];
+    possible_files
+        .iter()
+        .any(|file| content(files, file).is_some())
+}
+
 /// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`,
 /// `x` is one of them, and there is only one such NAME.
 fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {
         for module in Scan::of(bytes).modules() {
-            let Some((name, module)) = module
+            let Some((name, submodule)) = module
                 .strip_prefix("kong.plugins.")
                 .and_then(|m| m.split_once('.'))
             else {
                 continue;
             };
-            let path = module.replace('.', "/");
-            let possible_files = [format!("{path}.lua"), format!("{path}/init.lua")];
             // A copy of one of Kong's plugins still requires the original's modules.
-            if !is_bundled(name) && possible_files.iter().any(|p| content(files, p).is_some()) {
+            if !is_bundled(name) && has_module(files, submodule) {
                 names.insert(name.to_owned());
             }
         }

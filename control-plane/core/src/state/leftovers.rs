@@ -33,8 +33,9 @@ pub(super) fn record(
     let mut nodes = leaving_nodes;
     nodes.extend(find_excused_nodes(operation));
 
-    // Renew the grants of existing leftovers, which makes their agents try again. An ephemeral node
-    // that arrived during the operation may have failed to remove the plugin while it was in use.
+    // A container (an *ephemeral* node) that arrived during the operation may have failed to remove
+    // the plugin while it was in use. So give the existing leftovers new grants, which makes their
+    // agents try again. Only an operation that has met such nodes has a record of their `churn`.
     let has_met_ephemeral_nodes = operation.churn.is_some();
     if has_met_ephemeral_nodes
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
@@ -52,8 +53,8 @@ pub(super) fn record(
 fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = operation.interventions.excused.keys().cloned().collect();
 
-    // The leader may end a rollback before a node has deleted its files. Such an excuse is only a
-    // verdict in the step, and is missing from `interventions`.
+    // The leader may end a rollback before a node has deleted its files (`Unstage`). That excuse is
+    // only a verdict in the step, and is missing from `interventions`.
     for (node, entry) in operation
         .steps_of(StepKind::Unstage)
         .flat_map(Step::entries)
@@ -92,7 +93,7 @@ const SCANNERS: usize = 2;
 /// themselves are chosen last.
 pub(crate) fn scan_task(
     state: &ClusterState,
-    name: &GroupName,
+    group_name: &GroupName,
     group: &Group,
     node: &NodeId,
 ) -> Option<EntityTask> {
@@ -104,7 +105,7 @@ pub(crate) fn scan_task(
 
     let admin_nodes = || {
         state
-            .staying_nodes_of(name)
+            .staying_nodes_of(group_name)
             .filter(|(_, record)| record.facts.has_admin_api)
             .map(|(id, _)| id)
     };

@@ -51,7 +51,8 @@ pub struct SavedPlan {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SavedPlugins {
-    /// The digest of each listed or removed plugin when the plan was made, if it was installed.
+    /// For each plugin that the user's files list or the plan removes: its digest when the plan was
+    /// made, or `None` if it was not installed.
     installed: BTreeMap<String, Option<String>>,
     installs: Vec<SavedRelease>,
     removals: Vec<String>,
@@ -111,20 +112,20 @@ impl SavedRelease {
 }
 
 impl SavedPlan {
-    /// Whether the plan is for a Kong that installs or decK will change first. Kong's `fingerprint`
-    /// is then of no use, and `changes` says what was reviewed.
+    /// Whether Kong may change before the configurations are applied, through plugin installs or
+    /// through decK. The `fingerprint` is then of no use, and `changes` says what was reviewed.
     pub fn is_forecast(&self) -> bool {
         self.kctl_plan == FORECAST_FORMAT
     }
 
-    /// Fills `changes` with the plan's remaining installs and removals.
+    /// Fills `plugin_changes` with the plan's remaining installs and removals.
     ///
     /// # Errors
     /// `CONFIG_PLAN_OUTDATED`, `CONFIG_PLAN_INVALID`.
-    pub fn restore(&self, changes: &mut PluginChanges) -> Result<(), Fault> {
+    pub fn restore(&self, plugin_changes: &mut PluginChanges) -> Result<(), Fault> {
         let saved = &self.plugins;
         for (plugin, digest_when_planned) in &saved.installed {
-            let digest_now = find_digest(changes, plugin);
+            let digest_now = find_installed_digest(plugin_changes, plugin);
             let release = saved
                 .installs
                 .iter()
@@ -142,33 +143,33 @@ impl SavedPlan {
                 return Err(outdated(&format!("the release of {plugin}")));
             }
             if let Some(release) = release {
-                changes.installs.push(release.unpack()?);
+                plugin_changes.installs.push(release.unpack()?);
             }
             if is_removal {
-                changes.removals.push(plugin.clone());
+                plugin_changes.removals.push(plugin.clone());
             }
         }
-        changes.options.request.force_config = saved.force_config;
-        changes.options.lint.no_lint = saved.no_lint;
-        changes.options.allow_shadow.clone_from(&saved.allow_shadow);
+        plugin_changes.options.request.force_config = saved.force_config;
+        plugin_changes.options.lint.no_lint = saved.no_lint;
+        plugin_changes.options.allow_shadow.clone_from(&saved.allow_shadow);
         Ok(())
     }
 }
 
-fn find_digest(changes: &PluginChanges, plugin: &str) -> Option<String> {
-    Some(changes.find_current(plugin)?.digest.clone())
+fn find_installed_digest(plugin_changes: &PluginChanges, plugin: &str) -> Option<String> {
+    Some(plugin_changes.find_current(plugin)?.digest.clone())
 }
 
 /// Only the user can read the file, because it has the secret values of the request.
-pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) -> Outcome {
+pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &Plan) -> Outcome {
     // `from_deck` lists the routes, services and consumers that decK has to create first.
     let format = if files.lists_plugins || !plan.report.from_deck.is_empty() {
         FORECAST_FORMAT
     } else {
         COMPARISON_FORMAT
     };
-    let names = changes.listed.iter().chain(&changes.removals);
-    let plan = SavedPlan {
+    let names = plugin_changes.listed.iter().chain(&plugin_changes.removals);
+    let saved = SavedPlan {
         kctl_plan: format,
         fingerprint: plan.report.fingerprint.clone(),
         changes: plan.changes.clone(),
@@ -177,13 +178,13 @@ pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) ->
         env_values: files.env_values.clone(),
         plugins: SavedPlugins {
             installed: names
-                .map(|name| (name.clone(), find_digest(changes, name)))
+                .map(|name| (name.clone(), find_installed_digest(plugin_changes, name)))
                 .collect(),
-            installs: changes.installs.iter().map(SavedRelease::new).collect(),
-            removals: changes.removals.clone(),
-            force_config: changes.options.request.force_config,
-            no_lint: changes.options.lint.no_lint,
-            allow_shadow: changes.options.allow_shadow.clone(),
+            installs: plugin_changes.installs.iter().map(SavedRelease::new).collect(),
+            removals: plugin_changes.removals.clone(),
+            force_config: plugin_changes.options.request.force_config,
+            no_lint: plugin_changes.options.lint.no_lint,
+            allow_shadow: plugin_changes.options.allow_shadow.clone(),
         },
     };
     let write_error = |error: std::io::Error| {
@@ -194,7 +195,7 @@ pub fn save(path: &Path, files: &Files, changes: &PluginChanges, plan: &Plan) ->
         .hint("choose a new file in a directory that you can write to")
     };
     let text =
-        serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+        serde_json::to_vec_pretty(&saved).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     Ok(file::create(path, 0o600, &text).map_err(write_error)?)
 }
 

@@ -34,11 +34,23 @@ const SHOWN_CHARS: usize = 80;
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The values that one plugin loses.
-#[derive(Default)]
 struct Summary {
     /// Descriptions of the first few. Defaults come last.
     first: Vec<String>,
     count: u64,
+}
+
+impl Summary {
+    /// A report without values tells the user that unknown values may be dropped.
+    const UNKNOWN: Self = Self {
+        first: Vec::new(),
+        count: 0,
+    };
+}
+
+enum Losses {
+    NothingToReport,
+    Found(Summary),
 }
 
 impl Kong {
@@ -85,11 +97,10 @@ impl Kong {
                 self.record_and_summarize_losses(plugin, &old_schema, &new_schema),
             );
             let Summary { first, count } = match listing.await {
-                Ok(Ok(summary)) if summary.count == 0 => continue,
-                Ok(Ok(summary)) => summary,
-                // Kong did not answer. A report with a count of 0 says that unknown values may be
-                // dropped.
-                _ => Summary::default(),
+                Ok(Ok(Losses::NothingToReport)) => continue,
+                Ok(Ok(Losses::Found(summary))) => summary,
+                // Kong failed to list the entities, or took too long.
+                Ok(Err(_)) | Err(_) => Summary::UNKNOWN,
             };
             reports.push(DroppedValues {
                 plugin: plugin.to_string(),
@@ -152,7 +163,7 @@ impl Kong {
         plugin: &PluginName,
         old_schema: &Schema,
         new_schema: &Schema,
-    ) -> Result<Summary, Failure> {
+    ) -> Result<Losses, Failure> {
         let prepared = self.read_prepared()?;
         let api = self.admin_api(&prepared);
         let entities = match &api {
@@ -169,8 +180,12 @@ impl Kong {
         // A data plane has no Admin API to look up the names of routes. It reports nothing, and the
         // agent on Kong's control plane reports the same entities.
         let Some(api) = api else {
-            return Ok(Summary::default());
+            return Ok(Losses::NothingToReport);
         };
+        if all_losses.is_empty() {
+            return Ok(Losses::NothingToReport);
+        }
+
         let user_values = all_losses.iter().filter(|(_, loss)| !loss.is_default);
         let defaults = all_losses.iter().filter(|(_, loss)| loss.is_default);
         let named_losses: Vec<_> = user_values.chain(defaults).take(MAX_NAMED).collect();
@@ -183,10 +198,10 @@ impl Kong {
                 describe(loss)
             ));
         }
-        Ok(Summary {
+        Ok(Losses::Found(Summary {
             first: lines,
             count: all_losses.len() as u64,
-        })
+        }))
     }
 }
 

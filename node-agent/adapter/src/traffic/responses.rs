@@ -2,7 +2,10 @@
 //!
 //! A *batch* has the responses of one route and one period. A *probe* is a request of the agent
 //! through the proxy, and counts for no route. If Kong's APIs log to the same file, their
-//! requests are left out as far as they can be recognised.
+//! requests are left out as far as they can be recognised. [`Sharing`] says whether the proxy has
+//! the file to itself (`Exclusive`), or the APIs even write to it in the `SameFormat`.
+//!
+//! A *sample* is one call of [`AccessLog::read`].
 
 use std::collections::BTreeMap;
 
@@ -98,7 +101,7 @@ pub(super) struct Lines {
     pub session_count: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// Those of `unreadable` that have a recent time, by their second.
+    /// Those of `unreadable` that have a recent time, by their second. All count as sessions here.
     pub sessions: BTreeMap<Timestamp, u64>,
 }
 
@@ -155,21 +158,21 @@ impl AccessLog {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
                     counter.count_part(line, &mut self.unfinished, &mut parse_buffer);
-                } else if !counter.try_count(line, &mut parse_buffer) {
-                    counter.count_unreadable(line);
+                } else {
+                    counter.count_line(line, &mut parse_buffer);
                 }
             }
         });
-        let mut lines = counter.lines;
+        let mut tally = counter.lines;
         // Free the memory while there is no traffic.
-        if lines.responses == 0 {
+        if tally.responses == 0 {
             self.buffers = Buffers::default();
         }
         // In a shared file, the proxy's lines can be recognized only by a known format.
         let is_format_known = !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
-        lines.is_complete = self.sharing == Sharing::Exclusive || is_format_known;
-        sort_batches(&mut lines.batches);
-        lines
+        tally.is_complete = self.sharing == Sharing::Exclusive || is_format_known;
+        sort_batches(&mut tally.batches);
+        tally
     }
 }
 
@@ -206,6 +209,13 @@ struct Counter<'a, 'f> {
 }
 
 impl Counter<'_, '_> {
+    fn count_line(&mut self, line: &[u8], parse_buffer: &mut Vec<u8>) {
+        let has_log_format = self.try_count(line, parse_buffer);
+        if !has_log_format {
+            self.count_unreadable(line);
+        }
+    }
+
     /// Collects the lines of one request in `unfinished`, and counts it with its last line.
     fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, parse_buffer: &mut Vec<u8>) {
         unfinished.extend_from_slice(line);
@@ -241,7 +251,8 @@ impl Counter<'_, '_> {
         self.lines.responses += 1;
         let period = self.parse_time(response.time);
         let mut counts = RouteCounts::of(1, response.status, response.request_time_ms);
-        if self.probes.claim(response, period) {
+        let is_probe = self.probes.claim(response, period);
+        if is_probe {
             self.lines.probes += counts;
             return;
         }
@@ -305,11 +316,11 @@ impl Counter<'_, '_> {
         if MONITORED_PATHS.contains(&target) {
             return None;
         }
-        let first = target.split(|byte| matches!(byte, b'/' | b'?')).nth(1);
-        let segment = ADMIN_SEGMENTS
+        let first_segment = target.split(|byte| matches!(byte, b'/' | b'?')).nth(1);
+        let admin_segment = ADMIN_SEGMENTS
             .iter()
-            .find(|segment| Some(segment.as_bytes()) == first);
-        (self.attribute)(response, segment.copied())
+            .find(|segment| Some(segment.as_bytes()) == first_segment);
+        (self.attribute)(response, admin_segment.copied())
     }
 
     /// The time of a line, but not later than now. `None` for fresh lines, whose time does not

@@ -135,30 +135,35 @@ fn normalize_key(bytes: &[u8]) -> String {
         .collect()
 }
 
+/// The range of the value in the joined line, without its comment and the blanks around it. An
+/// empty value is located right after the `=`.
+fn locate_value(joined: &[u8], after_equals: usize, comments: Comments) -> Range<usize> {
+    let rest = &joined[after_equals..];
+    let with_comment = trimmed(rest);
+    let value = match comment_start(with_comment, comments) {
+        Some(comment) => trimmed(&with_comment[..comment]),
+        None => with_comment,
+    };
+    if value.is_empty() {
+        return after_equals..after_equals;
+    }
+    let leading_blanks = trim(rest).start;
+    let start = after_equals + leading_blanks;
+    start..start + value.len()
+}
+
 /// Parses `key = value # comment`; `None` for a line without `=`, which Kong ignores.
 fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
     let equals = joined.iter().position(|b| *b == b'=')?;
     let key = normalize_key(trimmed(&joined[..equals]));
 
-    let value_start = equals + 1;
-    let content = trim(&joined[value_start..]);
-    let mut value_range = value_start + content.start..value_start + content.end;
-    let with_comment = &joined[value_range.clone()];
+    let after_equals = equals + 1;
+    let with_comment = trimmed(&joined[after_equals..]);
     let is_converted_by_kong = value::is_converted_by_kong(with_comment, comments);
-
-    // Cut off the comment, and the blanks before it.
-    if let Some(comment) = comment_start(with_comment, comments) {
-        value_range.end = value_range.start + comment;
-        while value_range.end > value_range.start && is_space(joined[value_range.end - 1]) {
-            value_range.end -= 1;
-        }
-    }
-    if value_range.is_empty() {
-        // An empty value is located right after the `=`.
-        value_range = value_start..value_start;
-    }
+    let value_range = locate_value(joined, after_equals, comments);
 
     let value = match comments {
+        // These versions of Kong read `\#` as `#`.
         Comments::Unescaped | Comments::WithCharacterBefore => {
             unescape(&joined[value_range.clone()])
         }

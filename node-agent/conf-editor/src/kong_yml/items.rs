@@ -99,6 +99,7 @@ impl BlockList<'_> {
             Origin::EmptyKey => remove_ranges(text, item_lines),
             Origin::UsersNames => {
                 let colon = self.key_line.start + text[key_line].find(':').unwrap_or(key.len());
+                // The items come after the colon, so removing them does not move it.
                 let cleared = remove_ranges(text, item_lines);
                 let (before, after) = cleared.split_at(colon + 1);
                 format!("{before} []{after}")
@@ -137,7 +138,7 @@ fn edit_flow_list(
     remove: &BTreeSet<String>,
 ) -> String {
     let cuts = find_flow_cuts(items, remove);
-    let keeps_any = cuts.len() < items.len();
+    let keeps_any = items.iter().any(|item| !remove.contains(&item.name));
 
     let names = add
         .iter()
@@ -182,22 +183,27 @@ fn find_flow_cuts(items: &[Item], remove: &BTreeSet<String>) -> Vec<Range<usize>
 /// The text without `ranges`, which are in ascending order.
 fn remove_ranges(text: &str, ranges: impl Iterator<Item = Range<usize>>) -> String {
     let mut kept = String::with_capacity(text.len());
-    let mut at = 0;
-    let mut removes_unterminated_last_line = false;
-    for range in ranges {
-        kept.push_str(&text[at..range.start]);
-        at = range.end;
-        removes_unterminated_last_line = range.end == text.len() && !text[range].ends_with('\n');
+    let mut last_cut = 0..0;
+    for cut in ranges {
+        kept.push_str(&text[last_cut.end..cut.start]);
+        last_cut = cut;
     }
-    kept.push_str(&text[at..]);
-    if removes_unterminated_last_line {
-        // The last line had no line break, so the new last line has none either.
-        let end = kept
-            .strip_suffix('\n')
-            .map(|text| text.strip_suffix('\r').unwrap_or(text).len());
-        kept.truncate(end.unwrap_or(kept.len()));
+    kept.push_str(&text[last_cut.end..]);
+
+    // If the removed last line had no line break, the new last line gets none either.
+    let has_cut_last_line = last_cut.end == text.len();
+    if has_cut_last_line && !text[last_cut].ends_with('\n') {
+        remove_final_line_break(&mut kept);
     }
     kept
+}
+
+fn remove_final_line_break(text: &mut String) {
+    if text.ends_with("\r\n") {
+        text.truncate(text.len() - "\r\n".len());
+    } else if text.ends_with('\n') {
+        text.pop();
+    }
 }
 
 /// The text with whole lines inserted at `at`, which is the beginning of a line or the end of the

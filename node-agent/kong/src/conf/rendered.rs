@@ -22,7 +22,7 @@ const MAX_NAMED: usize = 6;
 /// An argument of at most this length is a number, a size or a switch, so an error may show it.
 const MAX_HARMLESS_BYTES: usize = 6;
 /// Directives whose arguments an error shows. Those of others may be secrets.
-const PUBLIC: [&str; 8] = [
+const DIRECTIVES_WITHOUT_SECRETS: [&str; 8] = [
     "listen",
     "server_name",
     "location",
@@ -44,8 +44,8 @@ pub struct NginxFiles {
 impl NginxFiles {
     /// Reads the files in `scratch`. `prefix` is the real prefix, spelled as in Kong's own files.
     pub fn read(scratch: &Path, prefix: &Path) -> Self {
-        let names = fs::read_dir(scratch).into_iter().flatten().flatten();
-        let names = names.filter_map(|entry| entry.file_name().into_string().ok());
+        let entries = fs::read_dir(scratch).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         let scratch_prefix = scratch.to_string_lossy();
         let real_prefix = prefix.to_string_lossy();
 
@@ -86,7 +86,8 @@ impl NginxFiles {
         template: Option<&Path>,
         template_advice: &str,
     ) -> Result<(), Failure> {
-        // Only the first difference is reported. The reverse order of names begins with nginx.conf.
+        // Only the first difference is reported. So begin with the main file: nginx.conf sorts
+        // after the files that it includes, such as nginx-kong.conf.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
             let Some(running) = read(&path) else {
@@ -114,7 +115,7 @@ impl NginxFiles {
         for old in self.directives_to_compare(running) {
             let counterpart = added
                 .iter()
-                .position(|new| is_same(&old, new) && old.context == new.context);
+                .position(|new| is_same(&old, new) && is_in_same_block(&old, new));
             if let Some(index) = counterpart {
                 added.remove(index);
             } else {
@@ -122,15 +123,15 @@ impl NginxFiles {
             }
         }
 
-        let lost = lost
+        let lost_texts = lost
             .iter()
             .map(|directive| describe_with_line(directive, running))
             .collect();
-        let added = added
+        let added_texts = added
             .iter()
             .map(|directive| format!("`{}`", describe_directive(directive)))
             .collect();
-        let parts: Vec<String> = [format_list("lose", lost), format_list("add", added)]
+        let parts: Vec<String> = [format_list("lose", lost_texts), format_list("add", added_texts)]
             .into_iter()
             .flatten()
             .collect();
@@ -195,6 +196,10 @@ fn is_same(a: &Directive, b: &Directive) -> bool {
     a.args == b.args || (a.name == "lua_package_cpath" && path_entries(a) == path_entries(b))
 }
 
+fn is_in_same_block(a: &Directive, b: &Directive) -> bool {
+    a.context == b.context
+}
+
 fn path_entries(directive: &Directive) -> BTreeSet<&str> {
     directive.first().split(';').collect()
 }
@@ -205,7 +210,7 @@ fn describe_directive(directive: &Directive) -> String {
     let is_short = matches!(&args[..], [only] if only.len() <= MAX_HARMLESS_BYTES);
     if args.is_empty() {
         name.clone()
-    } else if is_short || PUBLIC.contains(&name.as_str()) {
+    } else if is_short || DIRECTIVES_WITHOUT_SECRETS.contains(&name.as_str()) {
         format!("{name} {}", args.join(" "))
     } else {
         format!("{name} …")

@@ -1,5 +1,6 @@
-//! Compares the *details* of a request that ends alike with both releases: its headers, bodies and
-//! upstream. Any value may be secret, so a change names the detail and never quotes it.
+//! Compares the *details* of a request that has the same outcome, e.g. its status, with the former
+//! and the new release of a plugin: its headers, bodies and upstream. Any value may be secret, so a
+//! change names the detail and never quotes it.
 
 use std::collections::BTreeSet;
 
@@ -19,12 +20,15 @@ enum Edit {
 
 /// Returns the changes that show in every round, that is, each time that the request was sent.
 pub(super) fn compare(upgrade: &Upgrade<'_>, rounds: &[Round<'_>]) -> Vec<Change> {
-    let common_changes = rounds
+    let mut changes_by_round = rounds
         .iter()
         .filter(|round| upgrade.outcome_of(round.former) == upgrade.outcome_of(round.new))
-        .map(|round| compare_round(upgrade, *round))
-        .reduce(|earlier, later| earlier.intersection(&later).cloned().collect());
-    Vec::from_iter(common_changes.unwrap_or_default())
+        .map(|round| compare_round(upgrade, *round));
+    let mut common_changes = changes_by_round.next().unwrap_or_default();
+    for changes in changes_by_round {
+        common_changes.retain(|change| changes.contains(change));
+    }
+    Vec::from_iter(common_changes)
 }
 
 fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> BTreeSet<Change> {
@@ -79,7 +83,7 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) ->
 }
 
 /// Replaces each plugin's former version in `value` with its new one. Many plugins send their own
-/// version, and that is no change worth a line.
+/// version, and the report should not list that as a change.
 fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
     let mut updated = value.to_owned();
     for former in &upgrade.former.plugins {

@@ -1,6 +1,9 @@
 //! Finds a file's calls of `require`, and whether the file can go on without each module.
 //!
 //! A call is *protected* if `pcall` or `xpcall` catches its error. Such a call *tries* the module.
+//!
+//! A [`Program`] is the parsed file, as a list of nodes. Each function has one [`Kind::Result`]
+//! node, which serves as its id: every node inside the function has it in `context.result`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,20 +51,20 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
 
     let mut requires = Vec::new();
     for call in &calls {
-        let name = &program.nodes[call.function];
-        let enclosing_function = name.context.result;
+        let node = &program.nodes[call.function];
+        let enclosing_function = node.context.result;
         let is_protected =
             call.is_passed_to_pcall || protected_functions.contains(&enclosing_function);
         requires.push(Require {
             module: constants
                 .get(call.module)
                 .map(|module| module.replace('/', ".")),
-            line: name.line,
+            line: node.line,
             // `a or require "b"` can go on without the module, too.
-            optional: is_protected || right_operands.of_or.contains(&name.bytes.start),
+            optional: is_protected || right_operands.of_or.contains(&node.bytes.start),
             is_protected,
-            conditional: name.context.is_in_if || right_operands.of_and.contains(&name.bytes.start),
-            deferred: name.context.is_in_function,
+            conditional: node.context.is_in_if || right_operands.of_and.contains(&node.bytes.start),
+            deferred: node.context.is_in_function,
         });
     }
     mark_tried_modules(program, &calls, &mut requires);
@@ -112,8 +115,7 @@ fn read_call(program: &Program<'_>, kind: &Kind<'_>) -> Option<RequireCall> {
     })
 }
 
-/// Finds the functions that run only in a protected call. A function is identified by its
-/// [`Kind::Result`] node, because the context of each node inside it names that one.
+/// Finds the ids of the functions that run only in a protected call.
 fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut functions = Vec::new();
     let mut protected_variables = BTreeSet::new();
@@ -178,11 +180,13 @@ fn find_first_tries(
     let mut first_tries = BTreeMap::new();
     let mut first_computed_try = None;
     for (index, require) in requires.iter().enumerate() {
-        if require.is_protected {
-            match &require.module {
-                Some(module) => first_tries.entry(module.clone()).or_insert(index),
-                None => first_computed_try.get_or_insert(index),
-            };
+        if !require.is_protected {
+            continue;
+        }
+        if let Some(module) = &require.module {
+            first_tries.entry(module.clone()).or_insert(index);
+        } else if first_computed_try.is_none() {
+            first_computed_try = Some(index);
         }
     }
 

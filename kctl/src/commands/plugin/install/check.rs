@@ -2,7 +2,8 @@
 //! anything is uploaded.
 //!
 //! An *instance* is a copy of a plugin that is installed under another name. A package's *extras*
-//! are its modules outside the plugin's own directory.
+//! are its modules outside the plugin's own directory. A *loader* is the Lua file that kctl writes
+//! for a C module.
 
 use kctl_lint::KongTarget;
 use kctl_lint::instance::Changes;
@@ -63,16 +64,19 @@ pub async fn prepare(
             instances::prepare_instance_upgrade(ctx, &source, loaded, &options.request).await?;
         loaded.package =
             libraries::drop_unwanted_loaders(ctx, loaded.package, &options.request).await?;
-        // A plugin in Go inherits server options that its sources do not set. A signature of the
-        // sources does not cover those, which the error below explains.
+
+        // A plugin in Go keeps the installed server options that its sources do not set.
         let options_in_sources = ServerOptions::of(&loaded.package);
         loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
         let package = &loaded.package;
+
         if has_many_plugins && describe_special_contents(package).is_empty() {
             names_for_shared_line.push(format!("{} {}", package.plugin, package.version));
         } else {
             print_contents("packed", package);
         }
+
+        // A signature of the sources does not cover kept options, so the error mentions them.
         let signature = sign::find_signature(options.signature.as_deref(), &source, package)
             .map_err(|error| {
                 go_server::explain_signature_error(error, &options_in_sources, package)
@@ -245,14 +249,14 @@ fn describe_custom_vaults(package: &Package) -> String {
 /// Finds conflicts among the releases that the group will have, before the upload; the control
 /// plane would reject them after it.
 pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
-    let is_new = |name: &str| {
+    let is_being_installed = |name: &str| {
         packages
             .iter()
             .any(|package| package.plugin.as_str() == name)
     };
     let kept_releases = installed
         .iter()
-        .filter(|view| !is_new(&view.name))
+        .filter(|view| !is_being_installed(&view.name))
         .map(OtherRelease::from);
     let releases: Vec<OtherRelease> = packages
         .iter()
@@ -268,7 +272,7 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
         return Ok(());
     };
 
-    let hint = match is_new(&clash.other) {
+    let hint = match is_being_installed(&clash.other) {
         true => "put the same module into both plugins, or into only one of them".into(),
         false => format!(
             "plugins that share a module change it together: \
@@ -311,8 +315,8 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
 /// The versions of Kong in the group; the newest known version if no node reports one.
 pub async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
     let mut kongs = group_kongs(ctx, group).await?;
+    // Kongs of one release `line`, such as 3.9, with the same modules give the same findings.
     kongs.sort_by_key(|kong| kong.line);
-    // Kongs with the same minor version and the same modules give the same findings.
     kongs.dedup_by(|a, b| (a.line, &a.shipped.modules) == (b.line, &b.shipped.modules));
 
     if kongs.is_empty() {

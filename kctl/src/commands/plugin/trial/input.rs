@@ -21,6 +21,9 @@ use crate::commands::plugin::install;
 use crate::commands::plugin::source::{Destination, NewLock};
 use crate::fail::{CliError, Outcome};
 
+/// The index of the tried plugin in each list of references or releases.
+const TRIED_PLUGIN: usize = 0;
+
 pub struct Input {
     /// The plugin's `config`.
     pub config: Value,
@@ -29,7 +32,7 @@ pub struct Input {
     /// Whether the plugin may use the network.
     pub confinement: Confinement,
     /// The plugin and its dependencies. They are parsed only once, because a path that is missing
-    /// during an edit would look like the name of a rock.
+    /// while the user edits it would look like the name of a rock.
     references: Vec<Reference>,
     /// Another release of the plugin, to compare with.
     against: Option<Reference>,
@@ -61,6 +64,7 @@ impl Input {
     pub fn of(args: &TryArgs) -> Outcome<Self> {
         let mut sources = vec![args.source.reference.as_path()];
         let mut assignments = Vec::new();
+        // clap puts all further operands into `dependencies`, including those like `FIELD=VALUE`.
         for word in &args.source.dependencies {
             match parse_assignment(word) {
                 Some(assignment) => assignments.push(assignment),
@@ -68,9 +72,11 @@ impl Input {
             }
         }
 
-        let parse_reference = |word: &Path| Reference::parse(word, Path::new(""));
+        let current_dir = Path::new("");
+        let parse_reference = |word: &Path| Reference::parse(word, current_dir);
+        let empty_config = "{}";
         Ok(Self {
-            config: apply_assignments("{}", &assignments)?.values,
+            config: apply_assignments(empty_config, &assignments)?.values,
             task: RehearsalTask {
                 probes: parse_probes(&args.probes).map_err(CliError::Usage)?,
                 intended: IntendedEffects {
@@ -107,8 +113,8 @@ impl Input {
         let (new, lock) = self.pack_request(request, kong).await?;
         let mut former = None;
         if let Some(against) = &self.against {
-            let (releases, _) = self.pack_request(self.request_for(against), kong).await?;
-            ensure_same_plugin(&releases[0], &new[0])?;
+            let (releases, _lock) = self.pack_request(self.request_for(against), kong).await?;
+            ensure_same_plugin(&releases[TRIED_PLUGIN], &new[TRIED_PLUGIN])?;
             former = Some(releases);
         }
         Ok(Packed { new, former, lock })
@@ -122,7 +128,7 @@ impl Input {
         options.lock = None;
         options.choice.as_version = None;
         let mut references = self.references.clone();
-        references[0] = against.clone();
+        references[TRIED_PLUGIN] = against.clone();
         Request::new(options, references)
     }
 

@@ -69,19 +69,19 @@ impl Kong {
             self.write_servers_to_conf(&next)?;
             // Editing the prepared files is faster than `kong prepare`. But Kong encrypts values
             // from vaults with the hash of `.kong_env`, which an edit would change.
-            let is_edited =
+            let has_edit_succeeded =
                 !prepared.has_vault_references() && self.replace_homes_in_prepared(&current, &next);
-            if !is_edited {
+            if !has_edit_succeeded {
                 self.prepare(cli, environment).await?;
             }
         }
 
         // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
         // only those that no present worker uses: `renew` has reserved them for later workers.
-        let unused = next
+        let without_present_clients = next
             .iter()
             .filter(|server| server.clients() == Clients::forked_after(&tree));
-        self.move_servers_before_reload(unused.cloned().collect(), tree.master)
+        self.move_servers_before_reload(without_present_clients.cloned().collect(), tree.master)
             .await?;
         Ok(next)
     }
@@ -149,7 +149,7 @@ fn renew(
     prefix: &Path,
     purpose: Purpose,
 ) -> Result<Server, Failure> {
-    // Kong's control plane in hybrid mode runs no server, so the server has no user there.
+    // Kong's control plane in hybrid mode runs no server, so no Unix user is set for it there.
     let Some(user) = current.user() else {
         return Ok(current);
     };
@@ -174,6 +174,7 @@ fn renew(
         return Ok(next);
     };
 
+    // Remove the successor that did not start.
     let _retried_later = servers::remove(&next.home());
     share_or_fail(current, tree, purpose, failure)
 }
@@ -219,9 +220,10 @@ pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Opti
     (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))
 }
 
-/// The user who controls a server's home.
+/// The user who controls a server's home: a user other than root who owns it or a directory above
+/// it, and otherwise its owner.
 fn find_owner(home: &Path) -> Option<u32> {
-    let other_owner = guarded::find_other_owner(home).map(|other| other.user);
+    let non_root_owner = guarded::find_other_owner(home).map(|other| other.user);
     let direct_owner = home.metadata().ok()?.uid();
-    Some(other_owner.unwrap_or(direct_owner))
+    Some(non_root_owner.unwrap_or(direct_owner))
 }

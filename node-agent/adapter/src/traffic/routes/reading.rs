@@ -2,6 +2,9 @@
 //!
 //! A *watch* asks for the routes that a change in progress affects. The result is a table that
 //! finds the route of each logged request. `prepared` has the settings from `kong prepare`.
+//!
+//! A [`Need`] is a reason to read the routes again. It comes from requests, e.g. one that matched
+//! no route, or from a new watch. `routes().need` holds only the need from requests.
 
 use std::fs;
 use std::time::Duration;
@@ -54,10 +57,9 @@ impl Kong {
             return;
         }
         let Ok(prepared) = self.read_prepared_cached() else {
-            return self
-                .traffic
-                .routes()
-                .note_failure(watches, "Kong's settings cannot be read");
+            let obstacle = "Kong's settings cannot be read";
+            self.traffic.routes().note_failure(watches, obstacle);
+            return;
         };
         // This Kong serves no clients, so an empty table is the complete answer.
         if !has_proxy(&prepared) {
@@ -70,7 +72,8 @@ impl Kong {
         }
         // The reading stays due, so it follows as soon as the obstacle is gone.
         if let Some(obstacle) = self.find_obstacle_to_routes(&prepared) {
-            return self.traffic.routes().note_failure(watches, obstacle);
+            self.traffic.routes().note_failure(watches, obstacle);
+            return;
         }
 
         let result = self.read_routes(&prepared, watches, need).await;
@@ -137,11 +140,11 @@ impl Kong {
     ) -> Result<Outcome, Failure> {
         let plugins = PluginScopes::read(workspaces, watches).await?;
         // Without requests, the table is needed only if a watched plugin is configured.
-        let is_idle = self.traffic.routes().need.get() == Need::Nothing;
+        let has_no_requests = self.traffic.routes().need.get() == Need::Nothing;
         let selects_nothing = watches
             .values()
             .all(|selector| plugins.selects_nothing(selector));
-        if is_idle && selects_nothing {
+        if has_no_requests && selects_nothing {
             self.traffic.routes().look_up(watches, &plugins);
             return Ok(Outcome::Skipped);
         }
@@ -163,6 +166,7 @@ impl Kong {
             (ConfigHome::DataPlane, None) => {
                 config_cache::read_version(self.prefix(), prepared).map(Version::Cache)
             }
+            // Without an Admin API, use the metadata of the declarative file, or of `.kong_env`.
             (ConfigHome::File | ConfigHome::Posted, None) => {
                 let settings = KongEnv::path(self.prefix(), &prepared.dialect);
                 let file = self.declarative_file_path(prepared).unwrap_or(settings);

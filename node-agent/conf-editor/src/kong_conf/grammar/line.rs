@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use super::{is_space, trim};
 
-/// One line as the reader sees it, possibly joined from several lines of the file.
+/// One line as Kong sees it, possibly joined from several lines of the file.
 #[derive(Clone, Debug)]
 pub struct Line {
     /// The range of each piece in the file, without its `\` and newline.
@@ -55,13 +55,13 @@ impl Line {
     pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
         // Where the current piece begins in the joined line.
-        let mut piece_start = 0;
+        let mut offset_in_joined = 0;
         for piece in &self.pieces {
             // The part of `range` that is in this piece.
-            let from = range.start.max(piece_start);
-            let to = range.end.min(piece_start + piece.len());
+            let from = range.start.max(offset_in_joined);
+            let to = range.end.min(offset_in_joined + piece.len());
             if from < to {
-                let in_file = piece.start + (from - piece_start)..piece.start + (to - piece_start);
+                let in_file = piece.start + (from - offset_in_joined)..piece.start + (to - offset_in_joined);
                 match ranges.last_mut() {
                     Some(last) if is_continuation_break(&text[last.end..in_file.start]) => {
                         last.end = in_file.end
@@ -69,7 +69,7 @@ impl Line {
                     _ => ranges.push(in_file),
                 }
             }
-            piece_start += piece.len();
+            offset_in_joined += piece.len();
         }
         ranges
     }
@@ -89,13 +89,13 @@ pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
     let mut lines = Vec::new();
     let mut unfinished: Option<Line> = None;
     let mut end = 0;
-    for (number, raw) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
+    for (number, with_newline) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
         let start = end;
-        end += raw.len();
-        let physical = raw.strip_suffix(b"\n").unwrap_or(raw);
-        let content = trim(physical);
+        end += with_newline.len();
+        let file_line = with_newline.strip_suffix(b"\n").unwrap_or(with_newline);
+        let non_blank_range = trim(file_line);
         let is_blank_or_comment =
-            content.is_empty() || matches!(physical[content.start], b';' | b'#');
+            non_blank_range.is_empty() || matches!(file_line[non_blank_range.start], b';' | b'#');
         if is_blank_or_comment {
             continue;
         }
@@ -107,11 +107,11 @@ pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
         });
         line.span.end = end;
         line.numbers.end = number + 1;
-        if let Some(before_backslash) = physical[..content.end].strip_suffix(b"\\") {
+        if let Some(before_backslash) = file_line[..non_blank_range.end].strip_suffix(b"\\") {
             line.pieces.push(start..start + before_backslash.len());
             unfinished = Some(line);
         } else {
-            line.pieces.push(start..start + physical.len());
+            line.pieces.push(start..start + file_line.len());
             lines.push(line);
         }
     }

@@ -64,6 +64,7 @@ impl Recorder {
             errors: self.errors.list(),
             logged: logged.collect(),
             watches: watches.collect(),
+            // The recorder keeps all other fields up to date in `draft`.
             ..self.draft.clone()
         }
     }
@@ -89,6 +90,8 @@ impl Recorder {
         without_counts(last) != without_counts(report)
     }
 
+    /// A node reports after each slice of its timeline if it has just been `Changed`, or may be
+    /// `Compared` with changed nodes. Otherwise it reports less often.
     fn report_interval_ms(&self, now: Timestamp) -> u64 {
         match self.pace(now) {
             // The figures by route would be those of the last report, so skip one interval.
@@ -107,12 +110,12 @@ fn without_counts(report: &TrafficReport) -> TrafficReport {
         ..report.clone()
     };
 
-    // Reduce a watch's requests and its time each to 1 if they are enough, and else to 0.
+    // The leader only waits until a watch has enough requests or time. So both become 1 or 0.
     for watch in report.watches.values_mut() {
         watch.requests = watch
             .requests
             .map(|count| u64::from(count >= WATCH_REQUESTS));
-        watch.watched_ms = watch.watched_ms.map(|ms| ms / WATCH_MS);
+        watch.watched_ms = watch.watched_ms.map(|ms| u64::from(ms >= WATCH_MS));
     }
 
     // Of an error, drop what changes each time it repeats: its message, count and latest time.

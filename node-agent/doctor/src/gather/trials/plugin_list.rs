@@ -2,7 +2,7 @@
 //! prefix.
 //!
 //! Kong's error names one plugin. So each trial leaves out the plugin that failed in the one
-//! before. The input of a trial is the `text` of kong.conf and the `environment` that overrides it.
+//! before.
 
 use std::path::Path;
 
@@ -22,6 +22,13 @@ const MAX_LOAD_FAILURES: usize = 5;
 /// Variables that override the list in the file.
 const LIST_VARIABLES: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
 
+/// The settings of one scratch Kong.
+struct TrialInput {
+    /// The variables that override kong.conf.
+    environment: Environment,
+    conf_text: Vec<u8>,
+}
+
 impl Trials<'_> {
     /// Starts scratch Kongs until the list loads, and records the plugins that fail.
     pub(super) async fn load_plugins(&self, facts: &mut Facts, environment: &Environment) {
@@ -34,11 +41,13 @@ impl Trials<'_> {
         }
 
         let mut failures = Vec::new();
-        let mut environment = environment.clone();
-        let mut text = self.file.text.clone();
+        let mut input = TrialInput {
+            environment: environment.clone(),
+            conf_text: self.file.text.clone(),
+        };
         while failures.len() < MAX_LOAD_FAILURES {
             let outcome =
-                boot_scratch_kong(self.location, self.cli, facts, &environment, &text).await;
+                boot_scratch_kong(self.location, self.cli, facts, &input.environment, &input.conf_text).await;
             let failure = match outcome {
                 Ok(checked) => {
                     // The remaining plugins load. A warning means that some checks were skipped.
@@ -58,11 +67,11 @@ impl Trials<'_> {
 
             // Leave this plugin out and try the others, which may fail too.
             let plugin = find_plugin_name(&failure.message);
-            let next_trial = plugin
+            let next_input = plugin
                 .as_deref()
-                .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
+                .and_then(|name| without_plugin(input, name, facts.dialect.grammar));
             // The message names no plugin that can be left out, so it counts for the whole list.
-            let Some(next_trial) = next_trial else {
+            let Some(next_input) = next_input else {
                 failures.push(LoadFailure {
                     plugin: None,
                     failure,
@@ -70,7 +79,7 @@ impl Trials<'_> {
                 break;
             };
             failures.push(LoadFailure { plugin, failure });
-            (environment, text) = next_trial;
+            input = next_input;
         }
         facts.load_failures = Some(failures);
     }
@@ -87,30 +96,25 @@ fn has_plugins_to_test(conf: &Conf, environment: &Environment) -> bool {
     has_list_variable || !conf.names.is_empty()
 }
 
-/// Environment and file with `name` removed from the list; `None` if the list does not contain it.
-fn without_plugin(
-    environment: &Environment,
-    text: &[u8],
-    name: &str,
-    grammar: Grammar,
-) -> Option<(Environment, Vec<u8>)> {
-    let mut environment = environment.clone();
+/// The input with `name` removed from the list; `None` if the list lacks it or cannot be changed.
+fn without_plugin(mut input: TrialInput, name: &str, grammar: Grammar) -> Option<TrialInput> {
     // A list in the environment overrides the file in every Kong version.
     for variable in LIST_VARIABLES {
-        if let Some(list) = environment.get_mut(variable) {
+        if let Some(list) = input.environment.get_mut(variable) {
             *list = format_list_without(list.split(',').map(str::trim).collect(), name)?;
-            return Some((environment, text.to_vec()));
+            return Some(input);
         }
     }
 
-    let conf = NodeConf::parse(text, grammar).ok()?;
+    let conf = NodeConf::parse(&input.conf_text, grammar).ok()?;
     let names = conf.plugins().ok()?;
     let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
     // The editor needs a Lua directory of kctl. A fixed one will do, because this edit changes only
     // the list.
     let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
     if let Ok(edited) = remove_plugin(&conf, name, &managed_path) {
-        return Some((environment, edited));
+        input.conf_text = edited;
+        return Some(input);
     }
 
     // The file cannot be edited automatically, or this was its only plugin. So override its list
@@ -119,8 +123,8 @@ fn without_plugin(
     if !has_single_list {
         return None;
     }
-    environment.insert("KONG_PLUGINS".into(), shorter_list);
-    Some((environment, text.to_vec()))
+    input.environment.insert("KONG_PLUGINS".into(), shorter_list);
+    Some(input)
 }
 
 /// Formats the other names as a value of `plugins`; `None` if `removed` is not among `names`.

@@ -79,22 +79,15 @@ impl Renderer<'_> {
         environment: &Environment,
         prepared: &KongEnv,
     ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
-        let prefix = self.prefix;
         let scratch = self.prepare_in_scratch(text, environment).await?;
         let scratch_prefix = scratch.prefix();
 
-        let real_prefix = prepared.get("prefix").map_or(prefix, Path::new);
+        // This is `self.prefix`, spelled as in the files of the running Kong.
+        let real_prefix = prepared.get("prefix").map_or(self.prefix, Path::new);
         let rendered = KongEnv::read(&scratch_prefix, &prepared.dialect)?;
         let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
         differences.retain(|key| !self.managed_keys.contains(key));
-
-        // The variable `LUA_PATH` leaves no trace in `.kong_env`, only in nginx's configuration.
-        // Ignore the entries that Kong's executable adds itself, which the scratch prefix has too.
-        let added_by_command =
-            kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
-        let mut from_variable = kong_env::extra_lua_path_entries(prefix, prepared.lua_path());
-        from_variable.retain(|entry| !added_by_command.contains(entry));
-        if !from_variable.is_empty() {
+        if self.has_lua_path_from_variable(prepared, &rendered, &scratch_prefix) {
             differences.insert("LUA_PATH (environment)".into());
         }
 
@@ -106,6 +99,20 @@ impl Renderer<'_> {
             }
         }
         Ok((differences, files))
+    }
+
+    /// Whether the running Kong got entries from the variable `LUA_PATH`. That variable leaves no
+    /// trace in `.kong_env`, only in nginx's configuration.
+    fn has_lua_path_from_variable(
+        &self,
+        prepared: &KongEnv,
+        rendered: &KongEnv,
+        scratch_prefix: &Path,
+    ) -> bool {
+        // Kong's executable may add entries itself, but then the scratch prefix has them too.
+        let in_scratch = kong_env::extra_lua_path_entries(scratch_prefix, rendered.lua_path());
+        let in_running = kong_env::extra_lua_path_entries(self.prefix, prepared.lua_path());
+        in_running.iter().any(|entry| !in_scratch.contains(entry))
     }
 
     /// Runs `kong prepare` in a temporary prefix, which exists until the result is dropped.

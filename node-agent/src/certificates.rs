@@ -137,29 +137,29 @@ impl Certificates {
             network,
         };
 
-        let Err(unusable_certificate) = certificates.check_belongs_to_installation(config, nonce)
-        else {
-            // The stored certificate is usable. Keep the token in case the cluster rejects it.
-            if let Ok(Some(token)) = read_join_token(config) {
-                *certificates.unused_token.lock() = Some(credentials(token));
+        match certificates.check_belongs_to_installation(config, nonce) {
+            Ok(()) => {
+                // The stored certificate is usable. Keep the token in case the cluster rejects it.
+                if let Ok(Some(token)) = read_join_token(config) {
+                    *certificates.unused_token.lock() = Some(credentials(token));
+                }
             }
-            return Ok(certificates);
-        };
-
-        if let Some(token) = read_join_token(config)? {
-            tracing::info!(why = unusable_certificate.message, "using the join token");
-            certificates.join(credentials(token)).await?;
-            return Ok(certificates);
-        }
-
-        // With neither a usable certificate nor a token, the node can only work without TLS.
-        let has_former_certificate = certificates.keys.can_serve();
-        let uses_tls =
-            has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url));
-        if uses_tls {
-            return Err(unusable_certificate);
+            Err(needs_token) => {
+                if let Some(token) = read_join_token(config)? {
+                    tracing::info!(why = needs_token.message, "using the join token");
+                    certificates.join(credentials(token)).await?;
+                } else if certificates.is_tls_expected(config) {
+                    return Err(needs_token);
+                }
+            }
         }
         Ok(certificates)
+    }
+
+    /// Whether the cluster seems to use TLS, so that the node cannot work without a certificate.
+    fn is_tls_expected(&self, config: &Config) -> bool {
+        let has_former_certificate = self.keys.can_serve();
+        has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url))
     }
 
     /// Loads the certificate from the disk. It may be missing, or belong to a former installation.

@@ -3,6 +3,9 @@
 //! A source is a directory, an archive, a rock or a Go executable. Packing reads it as Lua first,
 //! and as Go if it has no Lua plugin. The results of reading are cached, because one command packs
 //! a source several times, for example to find its dependencies.
+//!
+//! Three steps build on each other: `read` finds the files, `load` makes a package of the plugin
+//! alone, and `pack` adds its libraries and its settings for nginx.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,13 +34,15 @@ pub struct Source {
     /// Set if the source is a rock that was downloaded as a plugin; `None` for a library and for a
     /// local source. It has the version and the origin that the release gets.
     pub(crate) published: Option<PublishedRock>,
-    /// The plugins to pack from it. An empty list means `options.choice`.
+    /// Which of its plugins to pack, and under which names. If this is empty, the command's general
+    /// selection applies, which is `options.choice`.
     pub(crate) choices: Vec<PluginChoice>,
     /// Rocks, archives and directories whose modules become part of the release.
     pub(crate) dependencies: Vec<PathBuf>,
     /// Further sources with executables of the same plugin in Go.
     pub(crate) other_builds: Vec<PathBuf>,
-    /// The rocks of servers that the solver chose for it.
+    /// Which libraries kctl chose from rocks servers to meet its requirements. The package records
+    /// them.
     pub(crate) libraries: Vec<RockOrigin>,
     host: &'static dyn Host,
     /// The results of reading the Lua sources. Clones share them, so that a source is read once.
@@ -163,6 +168,7 @@ impl Source {
 
     /// Packs the plugin alone, and never builds it.
     pub(crate) fn load(&self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
+        // Only a downloaded rock has these two. A version from the user wins over the rock's.
         let PublishedRock { version, origin } = self.published.clone().unwrap_or_default();
         let options = LoadOptions {
             version: options.version.clone().or(version),

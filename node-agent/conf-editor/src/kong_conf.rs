@@ -147,14 +147,14 @@ impl KongConf {
         let joined = entry.line.joined(&self.text);
         let before_value = &joined[..entry.value_range.start];
         let after_value = &joined[entry.value_range.end..];
-        let blank: &[u8] = if before_value.ends_with(b"=") {
+        let missing_space: &[u8] = if before_value.ends_with(b"=") {
             b" "
         } else {
             b""
         };
         let line = [
             before_value,
-            blank,
+            missing_space,
             &grammar::escape(value.as_bytes()),
             after_value,
         ]
@@ -226,21 +226,38 @@ impl KongConf {
         // Check that Kong would read exactly the intended change from the result.
         let has_plugins =
             BTreeSet::from_iter(edited.plugins().unwrap_or_default()) == expected_plugins;
-        let has_lua_path = edited.link_dir(managed_path) == change.link_dir
-            && edited.users_lua_path(managed_path) == self.users_lua_path(managed_path);
-        let has_nginx = match &change.nginx {
-            Some(wanted) => {
-                wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx()
-            }
-            None => true,
-        };
-        let keeps_the_rest = edited.parsed.sections == self.parsed.sections
-            && edited.settings_except(&edited_keys) == self.settings_except(&edited_keys);
-        if has_plugins && has_lua_path && has_nginx && keeps_the_rest {
+        let is_as_intended = has_plugins
+            && edited.has_intended_lua_path(self, change, managed_path)
+            && edited.has_intended_nginx(self, change);
+        if is_as_intended && edited.differs_only_in(&edited_keys, self) {
             Ok(edited.text)
         } else {
             Err(unsafe_edit(self.style.lists.key_for_new_names()))
         }
+    }
+
+    /// Whether this edited file has the link directory of `change`, and still the user's own path.
+    fn has_intended_lua_path(
+        &self,
+        original: &Self,
+        change: &ConfChange,
+        managed_path: &ManagedLuaPath,
+    ) -> bool {
+        self.link_dir(managed_path) == change.link_dir
+            && self.users_lua_path(managed_path) == original.users_lua_path(managed_path)
+    }
+
+    /// Whether this edited file has the nginx settings of `change`, and still the user's own.
+    fn has_intended_nginx(&self, original: &Self, change: &ConfChange) -> bool {
+        let Some(wanted) = &change.nginx else {
+            return true;
+        };
+        wanted.is_subset(&self.nginx()) && self.users_nginx() == original.users_nginx()
+    }
+
+    fn differs_only_in(&self, keys: &BTreeSet<String>, original: &Self) -> bool {
+        self.parsed.sections == original.parsed.sections
+            && self.settings_except(keys) == original.settings_except(keys)
     }
 
     /// The keys that `change` may edit, apart from those of plugin servers.
@@ -324,9 +341,6 @@ pub fn too_large() -> Failure {
 
 /// Whether `path` can be used in `lua_package_path` and in nginx's configuration.
 pub fn is_usable_lua_dir(path: &Path) -> bool {
-    path.is_absolute()
-        && path.to_str().is_some_and(|s| {
-            !s.chars()
-                .any(|c| c.is_control() || c.is_whitespace() || ";?'\"\\$,{}".contains(c))
-        })
+    let is_special = |c: char| c.is_control() || c.is_whitespace() || ";?'\"\\$,{}".contains(c);
+    path.is_absolute() && path.to_str().is_some_and(|text| !text.contains(is_special))
 }

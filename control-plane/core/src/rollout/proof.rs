@@ -16,8 +16,10 @@ use crate::state::target::Target;
 pub(crate) struct RequiredProof<'a> {
     kind: StepKind,
     release: Option<ReleaseRef>,
-    /// The release that nodes had before the operation, and which nodes had it.
-    before: Option<(ReleaseRef, &'a Target)>,
+    /// The release from before the operation; `None` in a first install.
+    former: Option<ReleaseRef>,
+    /// The nodes that had `former`.
+    former_nodes: Option<&'a Target>,
 }
 
 impl<'a> RequiredProof<'a> {
@@ -25,18 +27,13 @@ impl<'a> RequiredProof<'a> {
         let state = round.state;
         let operation = round.operation;
         let release = state.release_ref(operation.subject_release());
-        let before = state
-            .plugin(&operation.group, &operation.plugin)
-            .and_then(|plugin| {
-                Some((
-                    state.release_ref(operation.former_release()?)?,
-                    &plugin.target,
-                ))
-            });
+        let former = operation.former_release();
+        let plugin = state.plugin(&operation.group, &operation.plugin);
         Self {
             kind: step.kind,
             release,
-            before,
+            former: former.and_then(|former| state.release_ref(former)),
+            former_nodes: plugin.map(|plugin| &plugin.target),
         }
     }
 
@@ -68,8 +65,10 @@ impl<'a> RequiredProof<'a> {
     }
 
     fn former_release(&self, node: &NodeId) -> Option<&ReleaseRef> {
-        let (release, target) = self.before.as_ref()?;
-        target.includes(node).then_some(release)
+        match self.former_nodes {
+            Some(nodes) if nodes.includes(node) => self.former.as_ref(),
+            _ => None,
+        }
     }
 }
 
@@ -100,11 +99,11 @@ fn is_loaded(answer: &PluginStatus, release: &ReleaseRef) -> bool {
 }
 
 fn is_unloaded(answer: &PluginStatus) -> bool {
-    answer.stage < Stage::Enabled && answer.loaded.is_none()
+    answer.stage != Stage::Enabled && answer.loaded.is_none()
 }
 
 /// Whether none of kctl's files is left. A node that joined with its own plugin of that name keeps
-/// it, and the plugin is reported as found there.
+/// that one, so its stage need not be `Absent`.
 fn is_purged(answer: &PluginStatus) -> bool {
     answer.staged.is_empty() && (answer.stage == Stage::Absent || is_foreign(answer))
 }

@@ -46,30 +46,24 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
         signatures,
         install_options,
     };
+    let file_name = output.file.display().to_string();
     ctx.printer
-        .print_value(&output, &output.file.display().to_string(), || {
-            let PullOutput {
-                plugin,
-                version,
-                digest,
-                file,
-                signatures,
-                install_options,
-            } = &output;
-            let mut text = format!("✔ pulled     {plugin} {version}   {digest}\n");
-            text.extend(
-                std::iter::once(file)
-                    .chain(signatures)
-                    .map(|path| format!("  {}\n", path.display())),
-            );
-            if !install_options.is_empty() {
-                text += &format!(
-                    "  for the same release, install it with {}\n",
-                    install_options.join(" ")
-                );
-            }
-            text
-        })
+        .print_value(&output, &file_name, || describe(&output))
+}
+
+fn describe(output: &PullOutput) -> String {
+    let mut text = format!(
+        "✔ pulled     {} {}   {}\n",
+        output.plugin, output.version, output.digest
+    );
+    for path in std::iter::once(&output.file).chain(&output.signatures) {
+        text += &format!("  {}\n", path.display());
+    }
+    if !output.install_options.is_empty() {
+        let options = output.install_options.join(" ");
+        text += &format!("  for the same release, install it with {options}\n");
+    }
+    text
 }
 
 /// The options with which an install of the written file gives the same digest and version.
@@ -91,6 +85,7 @@ fn find_options_for_rock(package: &Package, rock: &[u8]) -> Outcome<Vec<String>>
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
+    // A packed module *shadows* one of Kong's own if it has the same name.
     let allow_shadow = release::has_shadows(package);
     let mut load_options = LoadOptions {
         allow_shadow,
@@ -148,7 +143,8 @@ fn write_signatures(
         } else {
             sign::with_suffix(rock, &format!(".{number}.minisig"))
         };
-        file::replace(&file, text.as_bytes(), "--file")?;
+        let option_named_in_errors = "--file";
+        file::replace(&file, text.as_bytes(), option_named_in_errors)?;
         files.push(file);
     }
 

@@ -32,20 +32,21 @@ impl Sharing {
         error_logs: &[LogFile],
         locate: impl Fn(&str) -> PathBuf,
     ) -> Self {
+        // An id is a device and an inode. After a rotation, `file` follows more than one.
         let is_same_file = |path: &Path| {
             log_file::file_id(path).is_some_and(|other| file.ids().any(|id| id == other))
         };
-        let foreign_formats: Vec<_> = log
+        let api_formats_in_file: Vec<_> = log
             .foreign_logs
             .iter()
             .filter(|(name, _)| is_same_file(&locate(name)))
             .map(|(_, format)| format)
             .collect();
-        if foreign_formats.contains(&&log.format_name) {
+        if api_formats_in_file.contains(&&log.format_name) {
             return Self::SameFormat;
         }
         // In a container, the file may be kctl's copy of one of Kong's output streams.
-        if !foreign_formats.is_empty() || supervised::is_copy(file.path()) {
+        if !api_formats_in_file.is_empty() || supervised::is_copy(file.path()) {
             return Self::OtherText;
         }
         let has_sibling = log.siblings.iter().any(|name| is_same_file(&locate(name)));
@@ -82,7 +83,8 @@ pub(super) fn read_chunks(
     chunk: &mut Vec<u8>,
     mut consume: impl FnMut(&[u8]),
 ) -> u64 {
-    let skipped = log.skip(CHUNK_BYTES * MAX_CHUNKS);
+    let newest_bytes_to_keep = CHUNK_BYTES * MAX_CHUNKS;
+    let skipped = log.skip(newest_bytes_to_keep);
     for _ in 0..MAX_CHUNKS {
         chunk.clear();
         log.read_into(CHUNK_BYTES, chunk);

@@ -80,7 +80,7 @@ impl KongConf {
             span.start = self.line_above(entry).start;
         }
         if !self.text[span.clone()].ends_with(b"\n") && span.start > 0 {
-            // A last line without a line break takes the one before it along.
+            // The file had no final line break, so `with_line_at` put one before the line instead.
             span.start -= 1;
         }
         self.spliced(vec![(span, Vec::new())])
@@ -103,12 +103,11 @@ impl KongConf {
         self.style.comments == Comments::FirstButNotInLists
     }
 
+    /// The range of the line before `entry`, with its line break. Empty at the top of the file.
     fn line_above(&self, entry: &Entry) -> Range<usize> {
         let end = entry.line.span.start;
-        let start = self.text[..end.saturating_sub(1)]
-            .iter()
-            .rposition(|b| *b == b'\n')
-            .map_or(0, |i| i + 1);
+        let mut earlier_lines = self.text[..end].split_inclusive(|byte| *byte == b'\n');
+        let start = end - earlier_lines.next_back().unwrap_or_default().len();
         start..end
     }
 }

@@ -134,16 +134,19 @@ impl SubjectGroup<'_> {
         // An entity with few fields can equal several loaded ones, so it is paired last.
         self.written
             .sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
-        self.written.retain(|written| {
+        let mut unpaired = Vec::new();
+        for &written in &self.written {
             let counterpart = self
                 .loaded
                 .iter()
                 .position(|loaded| find_difference(written, loaded, old_format, schemas).is_none());
             if let Some(position) = counterpart {
                 self.loaded.swap_remove(position);
+            } else {
+                unpaired.push(written);
             }
-            counterpart.is_none()
-        });
+        }
+        self.written = unpaired;
     }
 
     /// Reports the entities that remain after [`Self::remove_equal_pairs`]. Each written entity is
@@ -289,14 +292,18 @@ fn comparable_fields(entity: &Entity) -> Map<String, Value> {
     entity
         .fields
         .iter()
-        .filter(|(key, value)| {
-            !key.starts_with('_')
-                && !AUTOMATIC_FIELDS.contains(&key.as_str())
-                && !entity.parents.contains_key(key.as_str())
-                && !holds_entities(key, value)
-        })
+        .filter(|(key, value)| !is_ignored_field(entity, key, value))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
+}
+
+fn is_ignored_field(entity: &Entity, key: &str, value: &Value) -> bool {
+    let is_comment = key.starts_with('_');
+    if is_comment || AUTOMATIC_FIELDS.contains(&key) {
+        return true;
+    }
+    let is_reference = entity.parents.contains_key(key);
+    is_reference || holds_entities(key, value)
 }
 
 /// The fields that differ. Without a schema the defaults are unknown, so only written fields count.

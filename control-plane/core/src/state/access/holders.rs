@@ -80,29 +80,30 @@ pub fn check_agent(
     }
 
     // An admission records the group and the installation of the node's last join with a token.
-    let admission = state.access.admitted.get(node);
-    let is_admitted = admission.is_some_and(|last| last.installation == holder.installation);
+    let last_join = state.access.admitted.get(node);
+    let has_own_admission = last_join.is_some_and(|last| last.installation == holder.installation);
 
     // An ephemeral node, such as a container, gets no admission. Instead, its nonce contains the
     // group that its token was checked against. Other nonces contain no group.
-    if !is_admitted && let Some(nonce_group) = nonce::group(nonce) {
+    if !has_own_admission && let Some(nonce_group) = nonce::group(nonce) {
         return ensure_same_group(node, nonce_group, group);
     }
 
-    if !is_admitted && needs_new_token(state, node, nonce) {
+    if !has_own_admission && needs_new_token(state, node, nonce) {
         return Err(revoked(node, "the node was decommissioned"));
     }
 
-    // A registered node is compared with the group in its record instead, when it registers again.
+    // The token's group matters only until the node has registered. Later registrations compare
+    // `group` with the node's record.
     let is_registered = state.nodes.contains_key(node);
-    match admission {
+    match last_join {
         Some(last) if !is_registered => ensure_same_group(node, last.group.as_str(), group),
         _ => Ok(()),
     }
 }
 
-/// Whether this installation takes the id of a decommissioned node. That needs no approval, so it
-/// needs a join token. Only a cluster that issues its own certificates has such tokens.
+/// Whether this installation takes the id of a decommissioned node. No person approves that, so a
+/// join token has to authorize it. Only a cluster that issues its own certificates has such tokens.
 fn needs_new_token(state: &ClusterState, node: &NodeId, nonce: &str) -> bool {
     let Some(decommissioned_node) = state.gone.get(node) else {
         return false;

@@ -37,7 +37,7 @@ pub struct Admission {
     pub installation: Option<Digest>,
 }
 
-/// A certificate authority. Its key is sealed like saved plugin configurations.
+/// A certificate authority. Its private `key` is encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedAuthority {
     /// PEM.
@@ -97,10 +97,11 @@ pub struct TokenRecord {
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
     pub revoked: bool,
-    /// Hashes of the requests that got a certificate for it: key, subject and installation.
+    /// Counts the uses of a limited join token: one hash for each certificate that was issued,
+    /// taken over the machine's key, subject and installation.
     pub keys: BTreeSet<Digest>,
-    /// How many certificates a token without a limit gave. It keeps no `keys`, which would grow for
-    /// ever.
+    /// Counts the uses of an unlimited join token, whose `keys` would grow for ever. `None` for
+    /// other tokens, and before the first use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joins: Option<u32>,
 }
@@ -176,11 +177,11 @@ impl TokenRecord {
             .unwrap_or_else(|| u32::try_from(self.keys.len()).unwrap_or(u32::MAX))
     }
 
-    pub(in crate::state) fn count_use(&mut self, key: Digest) {
+    pub(in crate::state) fn count_use(&mut self, request_hash: Digest) {
         if self.is_unlimited() {
             self.joins = Some(self.used().saturating_add(1));
         } else {
-            self.keys.insert(key);
+            self.keys.insert(request_hash);
         }
     }
 }

@@ -25,13 +25,15 @@ impl Servers {
                 format!("{message}; and {}", fault.message),
             )
         };
-        let fault = match (&walk.blocking_error, walk.failures.first()) {
-            (Some(blocking_error), _) => {
-                with_cause(blocking_error).hint(blocking_error.hint.clone())
-            }
-            (None, Some((_, skipped))) => with_cause(&skipped.fault).hint(hint),
-            (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
+        let fault = if let Some(blocking_error) = &walk.blocking_error {
+            with_cause(blocking_error).hint(blocking_error.hint.clone())
+        } else if let Some((_server, failure)) = walk.failures.first() {
+            // kctl has skipped this server, which may have the rock.
+            with_cause(&failure.fault).hint(hint)
+        } else {
+            Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint)
         };
+        // For an installed rock, kctl may have asked only the server that it came from.
         self.mention_origin(wanted, fault)
     }
 
@@ -52,18 +54,8 @@ impl Servers {
             .collect();
         let missing = format!("{rock} is not on {}", addresses.join(" or "));
 
-        let mut versions: Vec<String> = self
-            .offers(wanted)
-            .iter()
-            .map(|offer| offer.file.version.to_string())
-            .collect();
-        versions.dedup();
-        versions.truncate(MAX_VERSIONS_SHOWN);
-        let similar_names: Vec<String> =
-            Manifest::suggest_names(self.names(wanted).into_iter(), &wanted.name)
-                .into_iter()
-                .map(|name| full_name(wanted.namespace.as_deref(), name))
-                .collect();
+        let versions = self.list_other_versions(wanted);
+        let similar_names = self.list_similar_names(wanted);
 
         match (&versions[..], &similar_names[..]) {
             ([], []) => (
@@ -79,5 +71,25 @@ impl Servers {
                 format!("name one of them, e.g. {name}@{}", versions[0]),
             ),
         }
+    }
+
+    /// The first few versions in which the servers offer a rock of this name.
+    fn list_other_versions(&self, wanted: &Requirement) -> Vec<String> {
+        let mut versions: Vec<String> = self
+            .offers(wanted)
+            .iter()
+            .map(|offer| offer.file.version.to_string())
+            .collect();
+        versions.dedup();
+        versions.truncate(MAX_VERSIONS_SHOWN);
+        versions
+    }
+
+    fn list_similar_names(&self, wanted: &Requirement) -> Vec<String> {
+        let names_on_servers = self.names(wanted);
+        Manifest::suggest_names(names_on_servers.into_iter(), &wanted.name)
+            .into_iter()
+            .map(|name| full_name(wanted.namespace.as_deref(), name))
+            .collect()
     }
 }

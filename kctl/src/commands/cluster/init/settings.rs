@@ -97,32 +97,37 @@ pub(super) async fn generate_config(
         config.map(|config| (config, text))
     };
 
-    // The id of a joining member depends on what the data directory has. So start with the first
-    // id, to learn where that directory is.
+    // This is the result for a new cluster. A joining member only learns from it where the data
+    // directory is, and gets its real id below.
     let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
-    // An earlier run may have failed after it got a certificate. Its member id is reused then.
-    let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
-        .holder()
-        .map(|holder| holder.subject);
-    let has_joined_before = certificate_subject.is_some();
+    let certificate_subject = read_certificate_subject(&config)?;
     let starts_new_cluster = members_to_join.is_none();
-    let belongs_to_other_cluster = has_joined_before && starts_new_cluster;
+    let belongs_to_other_cluster = certificate_subject.is_some() && starts_new_cluster;
     if identity::has_store(&config) || belongs_to_other_cluster {
-        let data_dir = config.data_dir.display();
-        let hint = format!("restore that file; or, to start over, delete {data_dir}");
-        return Err(conflict_error(
-            format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}"),
-            &hint,
-        ));
+        return Err(leftover_data_error(&config));
     }
 
     if starts_new_cluster {
         return Ok((config, text));
     }
     match certificate_subject {
+        // An earlier run has failed after it got its certificate, so keep that id.
         Some(Subject::Member(id)) => config_with_id(id),
         _ => config_with_id(draw_member_id()),
     }
+}
+
+/// The owner of the certificate in the data directory; `None` if there is no certificate.
+fn read_certificate_subject(config: &Config) -> Result<Option<Subject>, Fault> {
+    let keys = Keys::new(identity::load_certificates(config)?)?;
+    Ok(keys.holder().map(|holder| holder.subject))
+}
+
+fn leftover_data_error(config: &Config) -> Fault {
+    let data_dir = config.data_dir.display();
+    let message = format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}");
+    let hint = format!("restore that file; or, to start over, delete {data_dir}");
+    conflict_error(message, &hint)
 }
 
 fn draw_member_id() -> u64 {

@@ -29,30 +29,40 @@ pub fn render_scripts(package: &Package, socket_dir: &Path) -> Vec<(String, Stri
     let plugin = &package.plugin;
     // `${0%/*}` is the script's own directory, so the export works wherever it is copied.
     let plugin_dir = format!("\"${{0%/*}}/../../kong/plugins/{plugin}\"");
-    let options = ServerOptions::of(package);
-    let mut args = vec!["-kong-prefix".to_owned(), socket_dir.display().to_string()];
-    args.extend_from_slice(options.args());
-    let args = join_args(&args);
-    let enter_data_dir = if options.files.is_empty() {
-        String::new()
-    } else {
-        format!("cd {plugin_dir}/linux-$arch || exit\n")
-    };
-    let start = format!(
-        "case $(uname -m) in aarch64) arch=arm64 ;; *) arch=amd64 ;; esac\n\
-         {enter_data_dir}exec {plugin_dir}/linux-$arch/{plugin} {args}"
-    );
-    let scripts = [
-        ("start", start),
-        ("query", format!("exec cat {plugin_dir}/{DUMP_FILE}")),
-    ];
-    scripts
+    let start = render_start_commands(package, &plugin_dir, socket_dir);
+    // The dump file has the output of the executable's `-dump`, which describes the plugin.
+    let query = format!("exec cat {plugin_dir}/{DUMP_FILE}");
+    [("start", start), ("query", query)]
         .into_iter()
         .map(|(name, text)| {
             let path = format!("servers/{plugin}/{name}");
             (path, format!("#!/bin/sh\n{text}\n"))
         })
         .collect()
+}
+
+/// The commands that run the executable for the machine's architecture. Only a plugin with data
+/// files, which lie beside the executable, gets the `cd`:
+///
+/// ```text
+/// case $(uname -m) in aarch64) arch=arm64 ;; *) arch=amd64 ;; esac
+/// cd PLUGIN_DIR/linux-$arch || exit
+/// exec PLUGIN_DIR/linux-$arch/hello -kong-prefix /tmp
+/// ```
+fn render_start_commands(package: &Package, plugin_dir: &str, socket_dir: &Path) -> String {
+    let plugin = &package.plugin;
+    let options = ServerOptions::of(package);
+    let mut args = vec!["-kong-prefix".to_owned(), socket_dir.display().to_string()];
+    args.extend_from_slice(options.args());
+    let args = join_args(&args);
+
+    let detect_arch = "case $(uname -m) in aarch64) arch=arm64 ;; *) arch=amd64 ;; esac";
+    let mut lines = vec![detect_arch.to_owned()];
+    if !options.files.is_empty() {
+        lines.push(format!("cd {plugin_dir}/linux-$arch || exit"));
+    }
+    lines.push(format!("exec {plugin_dir}/linux-$arch/{plugin} {args}"));
+    lines.join("\n")
 }
 
 /// The settings for these plugins of an export in `dir`.

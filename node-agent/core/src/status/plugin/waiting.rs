@@ -25,21 +25,21 @@ impl PluginReport<'_> {
         if self.is_done(staged) {
             return None;
         }
-        let last_wait = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
+        let reason_of_last_try = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
         // Kong's state is a reason to wait only while the agent still has to change Kong.
         if self.runs_as_specified() || self.failure().is_some() {
-            return last_wait;
+            return reason_of_last_try;
         }
 
         match self.observed.kong.facts.state {
             KongState::Down => {
-                last_wait.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
+                reason_of_last_try.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
             }
             KongState::Stopped => Some(Failure::new(
                 Code::KONG_STOPPED,
                 "Kong's master process is stopped",
             )),
-            KongState::Running | KongState::Unknown => last_wait,
+            KongState::Running | KongState::Unknown => reason_of_last_try,
         }
     }
 
@@ -48,6 +48,7 @@ impl PluginReport<'_> {
         if self.observed.rollback_due || self.is_repair_waiting() {
             return false;
         }
+        // A placement identifies files on the node: a release's digest, and its install method.
         let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
         let has_wanted_files = staged.iter().map(ReleaseRef::placement).eq(wanted_files);
         self.runs_as_specified() && has_wanted_files
@@ -66,34 +67,37 @@ impl PluginReport<'_> {
 
     /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
     fn find_wait_for_start(&self) -> Option<Failure> {
-        let release = self.observed.proven.listed.get(self.plugin)?;
-        let enabled = self.spec.enabled.as_ref()?;
+        let on_node = self.observed.proven.listed.get(self.plugin)?;
+        let wanted = self.spec.enabled.as_ref()?;
         let is_down = self.observed.kong.facts.state == KongState::Down;
-        let is_in_place = release.is_same_as(enabled)
-            && self.observed.next_start.awaits(self.plugin)
-            && !self.is_dropped_from_conf();
-        if !is_down || !is_in_place {
+        let is_wanted = on_node.is_same_as(wanted);
+        if !is_down || !is_wanted {
             return None;
         }
-        let version = &release.version;
+        let is_arranged = self.observed.next_start.awaits(self.plugin);
+        // An edit of kong.conf may have removed the plugin again.
+        if !is_arranged || self.is_dropped_from_conf() {
+            return None;
+        }
+        let version = &on_node.version;
         let message = format!("Kong is not running; {version} is in place for its next start");
         Some(Failure::new(Code::AWAITS_START, message))
     }
 
     /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
     fn find_kept_release(&self) -> Option<Failure> {
-        let release = self.observed.proven.listed.get(self.plugin)?;
-        let enabled = self.spec.enabled.as_ref()?;
-        let has_change_failed = !release.is_same_as(enabled) && self.failure().is_some();
+        let on_node = self.observed.proven.listed.get(self.plugin)?;
+        let wanted = self.spec.enabled.as_ref()?;
+        let has_change_failed = !on_node.is_same_as(wanted) && self.failure().is_some();
         let was_arranged =
-            self.observed.next_start.last_arranged(self.plugin) == Some(release.digest);
+            self.observed.next_start.last_arranged(self.plugin) == Some(on_node.digest);
         if !has_change_failed || !was_arranged {
             return None;
         }
-        let version = &release.version;
+        let version = &on_node.version;
         let message = format!(
             "the node keeps {version}, because {} does not load there",
-            enabled.version
+            wanted.version
         );
         Some(Failure::new(Code::FIX_KEPT, message))
     }

@@ -42,7 +42,8 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
         return None;
     }
 
-    // Report the last window. For lasting slowness, it ends where the peers' reports do.
+    // Report the last window. Lasting slowness can stop the change, so it uses only the time that
+    // all peers have reported on: a peer's next report may show the same slowness.
     let window = if is_lasting {
         change.comparable_history().last(WINDOW_MS)
     } else {
@@ -64,8 +65,8 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     } else {
         Certainty::Suspected
     };
-    // So soon after the change, slowness that a peer shares may be only cold caches on both nodes.
-    // That is not worth reporting.
+    // A window is *warm* once caches had time to fill. Until there is one, shared slowness may be
+    // only cold caches on both nodes, which is not worth reporting.
     if certainty == Certainty::Explained && !has_warm_window(change) {
         return None;
     }

@@ -4,6 +4,7 @@
 //! A *wave* is a batch of nodes that load the release together. A node is *verified* once its agent
 //! has proved that Kong loaded the release, and its *watch* is what the agent has counted since.
 //! Nodes stay watched until the operation ends, so harm in an earlier wave stops a later one.
+//! Harm fails a node only if the operation's policy *enforces* the check; else it is just reported.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,7 @@ pub(in crate::rollout) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> O
 }
 
 /// Fails nodes whose workers crash or hang, without waiting for a proof that may never come.
+/// Such nodes are still *acting*, so the command that records (*settles*) their results fails them.
 fn fail_unverified_nodes(
     round: &PlanningRound<'_>,
     traffic: &ReleaseTraffic<'_>,
@@ -70,13 +72,7 @@ fn fail_for_earlier_wave(
     traffic: &ReleaseTraffic<'_>,
 ) -> Option<Command> {
     let policy = &round.operation.policy;
-    let (node, failure) = passed_waves(round.operation).find_map(|wave| {
-        let mut failures = find_failures(round, traffic, wave);
-        if failures.len() + wave.failed_nodes().count() <= policy.max_failures {
-            return None;
-        }
-        failures.pop_first()
-    })?;
+    let (node, failure) = find_excess_failure(round, traffic)?;
 
     // A person who resumed the operation after such a pause has accepted the harm.
     if was_paused_for(round.operation, &node, &failure.code)
@@ -90,6 +86,21 @@ fn fail_for_earlier_wave(
         failure,
         Some(&node),
     ))
+}
+
+/// Returns one new failure of the first passed wave that has more failures than the policy allows.
+fn find_excess_failure(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+) -> Option<(NodeId, Failure)> {
+    for wave in passed_waves(round.operation) {
+        let mut new_failures = find_failures(round, traffic, wave);
+        let total = new_failures.len() + wave.failed_nodes().count();
+        if total > round.operation.policy.max_failures && !new_failures.is_empty() {
+            return new_failures.pop_first();
+        }
+    }
+    None
 }
 
 /// Whether the operation has paused before because `node` failed with `code`.

@@ -162,15 +162,18 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
 
     let first_status = observe_first_status(&*gateway).await;
 
-    // Create the channels between the tasks.
+    // The session sends new specs, the member of the control plane that it talks to, and the end of
+    // the lease under which the workers may write to Kong.
     let first_member = CurrentMember::configured(&control_plane[0]);
     let (specs_tx, specs_rx) = mpsc::channel(SPEC_QUEUE_CAPACITY);
-    let (status_tx, status_rx) = watch::channel(first_status);
+    let (member_tx, member_rx) = watch::channel(first_member);
     let (lease_tx, lease_rx) = watch::channel(None);
+    // The main loop sends the node's status, and the spec that it has saved and now follows.
+    let (status_tx, status_rx) = watch::channel(first_status);
     let (accepted_spec_tx, accepted_spec_rx) = watch::channel(ledger.record().spec.clone());
+    // The workers send their progress to the main loop.
     let (entity_report_tx, entity_report_rx) = watch::channel(None);
     let (config_report_tx, config_report_rx) = watch::channel(None);
-    let (member_tx, member_rx) = watch::channel(first_member);
 
     // Start the session and the two workers.
     let leader = Arc::new(LeaderClient {
@@ -178,7 +181,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         current: member_rx.clone(),
         dialer: dialer.clone(),
     });
-    let monitor = Arc::default();
+    let traffic_monitor = Arc::default();
     let session = Session {
         identity,
         members: Members::open(control_plane, &config.state_dir, dialer.clone()),
@@ -193,7 +196,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),
-        monitor: Some(Arc::clone(&monitor)),
+        monitor: Some(Arc::clone(&traffic_monitor)),
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
 
@@ -232,7 +235,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         directories: config.written_directories(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
-        monitor,
+        monitor: traffic_monitor,
     };
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.

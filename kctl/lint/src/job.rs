@@ -53,11 +53,11 @@ pub enum ChildMessage {
     /// The module that is loaded next. If the child dies, this module is the cause.
     Loading(String),
     Found(RawFinding),
-    /// A foreign module without which loading fails.
+    /// A module from outside the release, without which loading fails.
     Needs(String),
     /// The priority of the handler.
     Priority(Option<f64>),
-    /// The JSON of an `Inspection` or a `Validation`.
+    /// The result of [`Job::Inspect`] or [`Job::Validate`], as JSON.
     Inspected(String),
     /// The values of a rockspec, or the code and message of its error.
     Rockspec(Result<RockspecGlobals, (Code, String)>),
@@ -68,11 +68,11 @@ pub enum ChildMessage {
     Done,
 }
 
-/// A finding before policies are applied.
+/// A finding as the checks report it, before the user's options change its severity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RawFinding {
     pub rule: Code,
-    /// A file's key or its name for Lua; may be empty.
+    /// A file's [`FileHeader::key`] or [`FileHeader::chunk`]; may be empty.
     pub file: String,
     /// From 1; 0 if unknown.
     pub line: u32,

@@ -1,5 +1,5 @@
-//! Accompanies the gateway while it changes the running Kong: publishes each of its steps, and
-//! watches for a newer spec (the node's desired state) that reverts the change.
+//! Has the *gateway*, the agent's interface to Kong, change the running Kong. Meanwhile publishes
+//! each step, and watches for a newer spec (the node's desired state) that reverts the change.
 //!
 //! `before` and `wanted` are the whole lists of plugins before and after the change. `plugins` are
 //! those that change, each with the leader's *grant* (permission) for it.
@@ -52,7 +52,9 @@ impl StepTracker<'_> {
 
     fn announce_reload(&self) {
         if self.is_rolling_back.load(Ordering::Relaxed) {
-            self.monitor.announce_reload(&self.before.listed, None);
+            // The spec describes the failed change, not the return to `before`.
+            let no_spec = None;
+            self.monitor.announce_reload(&self.before.listed, no_spec);
         } else {
             self.monitor.announce_reload(&self.wanted.listed, self.spec);
         }
@@ -72,8 +74,9 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
-        let record = self.ledger.record();
-        let entities = self.entities.borrow().clone();
+        let saved_state = self.ledger.record();
+        // Every status also carries the latest report of the task that edits Kong's entities.
+        let entity_report = self.entities.borrow().clone();
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
 
         let steps = StepTracker {
@@ -88,8 +91,8 @@ impl Agent {
         let progress = |step: StepWord| {
             steps.record(step);
             let mut status =
-                status::compose(spec, observed, &record.attempts, Some((&names, step)));
-            status.task = entities.clone();
+                status::compose(spec, observed, &saved_state.attempts, Some((&names, step)));
+            status.task = entity_report.clone();
             self.monitor.add_to(&mut status);
             send_if_changed(&self.status, status);
         };
@@ -98,7 +101,7 @@ impl Agent {
         // never ends, because `select!` would then drop the change halfway.
         let mut newer_specs = Vec::new();
         let give_up_if_reverted = async {
-            if wait_for_revert(&mut self.specs, &mut newer_specs, record, plugins, wanted).await {
+            if wait_for_revert(&mut self.specs, &mut newer_specs, saved_state, plugins, wanted).await {
                 wait_for_grace_period(&steps.proof_start).await;
                 self.gateway.give_up_proof();
             }
@@ -136,12 +139,12 @@ fn build_intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) 
 async fn wait_for_revert(
     queue: &mut mpsc::Receiver<NodeSpec>,
     received: &mut Vec<NodeSpec>,
-    record: &LedgerState,
+    saved_state: &LedgerState,
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
 ) -> bool {
     while let Some(spec) = queue.recv().await {
-        let is_reverted = reverts_change(&spec, record, plugins, wanted);
+        let is_reverted = reverts_change(&spec, saved_state, plugins, wanted);
         received.push(spec);
         if is_reverted {
             return true;
@@ -153,11 +156,11 @@ async fn wait_for_revert(
 /// Whether a newer, valid spec no longer wants the change of one of `plugins`.
 fn reverts_change(
     newer_spec: &NodeSpec,
-    record: &LedgerState,
+    saved_state: &LedgerState,
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
 ) -> bool {
-    let is_new_and_valid = record.admits(newer_spec) == Ok(true);
+    let is_new_and_valid = saved_state.admits(newer_spec) == Ok(true);
     if !is_new_and_valid {
         return false;
     }

@@ -1,5 +1,5 @@
 //! Link directories (`<lua_dir>/gen/N`): immutable directories of symbolic links to the files that
-//! one list of plugins loads. One of them is on Kong's Lua path.
+//! one list of plugins loads. One of them is on Kong's Lua path. `lua_dir` is `self.root` here.
 //!
 //! It has a link for each plugin's directory, and one for each *extra*: a module that a release
 //! brings outside `kong/plugins/<plugin>`.
@@ -190,10 +190,7 @@ impl Packages {
         let draft = staging.path().join("gen");
         make_dirs(&draft.join("kong/plugins"))?;
         for (path, link_target) in links {
-            let link_target = match link_target.strip_prefix(&self.root) {
-                Ok(inside) => path_to_lua_dir(path).join(inside),
-                Err(_) => link_target.clone(),
-            };
+            let link_target = make_target_relative(path, link_target, &self.root);
             let link_path = draft.join(path);
             make_dirs(link_path.parent().unwrap_or(&draft))?;
             durable::link("gen.link", &link_target, &link_path)?;
@@ -208,8 +205,8 @@ impl Packages {
             // Only a temporary test Kong loads it, so it need not survive a power cut.
             return fs::rename(&draft, link_dir);
         }
-        let no_extra_dir = None;
-        sync_dirs(&draft, no_extra_dir)?;
+        let no_further_dir = None;
+        sync_dirs(&draft, no_further_dir)?;
         durable::rename("gen.release", &draft, link_dir)
     }
 
@@ -255,12 +252,16 @@ impl Packages {
     }
 }
 
-/// The way up from the link `gen/N/<path>` to `lua_dir`, such as `../../..` for `resty/a.lua`.
-/// Links are relative so that they still work if `lua_dir` is mounted elsewhere.
-fn path_to_lua_dir(path: &str) -> PathBuf {
-    // One level for each directory in `path`, and two for `gen/N`.
+/// Makes the target of the link `gen/N/<path>` relative if it is inside `lua_dir`. The link then
+/// still works if `lua_dir` is mounted elsewhere.
+fn make_target_relative(path: &str, target: &Path, lua_dir: &Path) -> PathBuf {
+    let Ok(below_lua_dir) = target.strip_prefix(lua_dir) else {
+        return target.to_owned();
+    };
+    // One level for each directory in `path`, and two for `gen/N`: `../../..` for `resty/a.lua`.
     let depth = path.matches('/').count() + 2;
-    std::iter::repeat_n("..", depth).collect()
+    let up_to_lua_dir: PathBuf = std::iter::repeat_n("..", depth).collect();
+    up_to_lua_dir.join(below_lua_dir)
 }
 
 /// Checks that writing to `path` cannot leave the link directory, through `..` or through one of

@@ -40,11 +40,7 @@ pub(super) fn start(
         };
     }
 
-    // Only an operation among ephemeral nodes tracks which nodes come and go.
-    let has_ephemeral_nodes = state
-        .nodes_of(&operation.group)
-        .any(|(_, node)| node.ephemeral.is_some());
-    operation.churn = has_ephemeral_nodes.then(Churn::default);
+    operation.churn = begin_churn_record(state, &operation);
     validation::validate(state, &operation, reloaded_with)?;
     // The group must have all nodes of its database, and no others.
     grouping::check(state, &operation.group)?;
@@ -66,10 +62,19 @@ pub(super) fn start(
     Ok(vec![Event::OperationStarted { operation: id }])
 }
 
+/// A [`Churn`] records the nodes that come and go during the operation. Only a group with ephemeral
+/// nodes, such as containers, needs one.
+fn begin_churn_record(state: &ClusterState, operation: &Operation) -> Option<Churn> {
+    let has_ephemeral_nodes = state
+        .nodes_of(&operation.group)
+        .any(|(_, node)| node.ephemeral.is_some());
+    has_ephemeral_nodes.then(Churn::default)
+}
+
 /// Adjusts the steps to the nodes that have joined or changed since the leader computed them.
 fn fit_to_present_nodes(state: &ClusterState, operation: &mut Operation) {
     step_nodes::put_admin_nodes_first(&mut operation.steps, &state.nodes);
-    // Interning only saves memory.
+    // Share the strings of node ids with `state.nodes`. This only saves memory.
     interning::intern_steps(&state.nodes, &mut operation.steps);
     interning::intern_target(&state.nodes, &mut operation.target);
     let group = operation.group.clone();

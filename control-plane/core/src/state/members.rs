@@ -132,8 +132,8 @@ pub fn record_configuration(
 ) {
     update_standings(state, raft_members, voters);
 
-    // `founding` marks the first members of a new cluster. Their log entry has no timestamp,
-    // so `record_founding` writes its audit record later.
+    // An audit record needs a timestamp, but Raft's first log entry has none. That entry lists the
+    // members that found the cluster, and `record_founding` audits them with the first command.
     let is_founding = state.is_new() && raft_members.values().any(|address| address.founding);
     if !is_founding {
         let learners = raft_members.keys().filter(|id| !voters.contains(id));
@@ -190,15 +190,14 @@ fn append_audit_record(state: &mut ClusterState, at: LogStamp, voters: String, l
     state.audit.append(at, CONTROL_PLANE, draft);
 }
 
-/// Records the first members in the audit log with the first command, because their own log entry
-/// has no timestamp.
+/// If the command at `at` is the cluster's first, adds the founding members to the audit log.
 pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
     if state.is_new() && !state.members.is_empty() {
-        let members_in = |wanted| {
+        let members_in = |standing| {
             state
                 .members
                 .iter()
-                .filter(move |(_, member)| member.standing == wanted)
+                .filter(move |(_, member)| member.standing == standing)
                 .map(|(id, _)| id)
         };
         let voters = join_with_commas(members_in(MemberState::Voter));

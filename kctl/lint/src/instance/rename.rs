@@ -5,7 +5,8 @@
 //! 1. Reject a plugin that computes its module names in a way that kctl cannot follow.
 //! 2. Collect the edits: `kong.plugins.OLD` in strings, and constants that are the old name.
 //! 3. Decide which libraries move. A library is a module outside the plugin's directory. It stays
-//!    shared between instances, unless it refers to the plugin; then the instance gets a copy.
+//!    shared between instances, unless it refers to the plugin; then the instance gets a copy,
+//!    whose name begins with the *moved prefix* `kong.plugins.NEW._modules.`.
 //! 4. Apply the edits, and read the result again to check that every `require` is as expected.
 //!
 //! [`super::reader`] supplies the argument of each `require` as a list of [`Piece`]s. For
@@ -60,21 +61,8 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         origins: &loaded.origins,
     };
 
-    renamer.ensure_names_can_be_followed()?;
-    renamer.ensure_own_files_can_move()?;
-    // First try to rename constants such as `PLUGIN_NAME` too. That fails if such a constant also
-    // names a shared dictionary, for example. Then rename only the modules.
-    let no_constant_edits = Edits::new();
-    let renamed = renamer
-        .rename_files(renamer.plan_constant_edits())
-        .or_else(|_| renamer.rename_files(no_constant_edits))?;
-
-    // Keep track of the user's path for each file, so that messages can name it.
-    for (path_in_package, _) in &mut loaded.origins {
-        if let Some(file) = files.iter().position(|(path, _)| path == path_in_package) {
-            path_in_package.clone_from(&renamed[file].0);
-        }
-    }
+    let renamed = renamer.check_and_rename()?;
+    update_origins(&mut loaded.origins, &files, &renamed);
 
     let changes = record_rename(earlier_changes, old, new);
     let package = rebuild(&package, new, renamed)?;
@@ -82,6 +70,17 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         wrap::wrap_handler(source, &changes)
     })?;
     Ok(LoadedPackage { package, ..loaded })
+}
+
+/// Keeps track of the user's path for each file, so that messages can name it. `renamed` has the
+/// order of `files`.
+fn update_origins(origins: &mut [(String, String)], files: &Files, renamed: &Files) {
+    for (path_in_package, _users_path) in origins {
+        if let Some(file) = files.iter().position(|(path, _)| path == path_in_package) {
+            let (new_path, _) = &renamed[file];
+            path_in_package.clone_from(new_path);
+        }
+    }
 }
 
 /// The handler records which plugin this is a copy of. After several renames, that is still the
@@ -114,6 +113,20 @@ struct Renamer<'a> {
 }
 
 impl<'a> Renamer<'a> {
+    fn check_and_rename(&self) -> Result<Files, Fault> {
+        self.ensure_names_can_be_followed()?;
+        self.ensure_own_files_can_move()?;
+
+        // First try to rename constants such as `PLUGIN_NAME` too.
+        if let Ok(files) = self.rename_files(self.plan_constant_edits()) {
+            return Ok(files);
+        }
+        // That fails if such a constant also names a shared dictionary, for example. Then rename
+        // only the modules.
+        let no_constant_edits = Edits::new();
+        self.rename_files(no_constant_edits)
+    }
+
     /// All arguments of `require`, each with the number of its file.
     fn required_modules(&self) -> impl Iterator<Item = (usize, &Argument<'a>)> {
         self.names

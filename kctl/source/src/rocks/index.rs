@@ -36,15 +36,8 @@ impl Index {
                 ..Self::default()
             },
             Err(mut failure) => {
-                // Callers may skip a server that is `Down`, but not one that has `Refused`. A
-                // server without a manifest may still have the rock, so it must not be skipped,
-                // unless it is a directory that does not exist.
                 if failure.kind == FailureKind::Missing {
-                    failure.kind = if server.is_missing_directory() {
-                        FailureKind::Down
-                    } else {
-                        FailureKind::Refused
-                    };
+                    failure.kind = classify_missing_manifest(server);
                 }
                 Self {
                     failure: Some(failure),
@@ -109,6 +102,18 @@ impl Index {
             return Ok(listed);
         }
         probe_file_names(server, http, wanted).await
+    }
+}
+
+/// Decides whether callers may skip a server that lacks a manifest. They may skip a server that is
+/// `Down`, but never one that has `Refused`.
+fn classify_missing_manifest(server: &Server) -> FailureKind {
+    if server.is_missing_directory() {
+        // A local directory that does not exist is like a server that does not answer.
+        FailureKind::Down
+    } else {
+        // The server exists and may have the rock, so no other server may supply it instead.
+        FailureKind::Refused
     }
 }
 

@@ -31,8 +31,9 @@ pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String
     let names_nodes = !args.nodes.is_empty();
     let names_only_group = args.group.is_some() && !names_nodes;
     let all_nodes = args.all_nodes || args.local || names_only_group;
-    let has_exactly_one_target = all_nodes != names_nodes;
-    if !has_exactly_one_target {
+    let has_no_target = !all_nodes && !names_nodes;
+    let has_two_targets = all_nodes && names_nodes;
+    if has_no_target || has_two_targets {
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE; \
@@ -174,14 +175,16 @@ pub async fn finish(
             .printer
             .print_report(&view, name, || describe_stopped_removal(&view));
     }
-    // After a failure, `ensure_succeeded` explains it and fails. That is all that people get. With
-    // `-o json`, the report below prints the operation first, and does not use the text of success.
-    if view.phase != Phase::Succeeded && ctx.printer.is_table() {
-        return verdict::ensure_succeeded(&ctx.client, &view);
+    let has_succeeded = view.phase == Phase::Succeeded;
+    if has_succeeded {
+        warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     }
-    warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
-    ctx.printer
-        .print_report(&view, name, || describe_success(Some(&view)))?;
+    // Scripts also get a failed operation. With `-o json`, the report is `view`, not the text.
+    let is_for_scripts = !ctx.printer.is_table();
+    if has_succeeded || is_for_scripts {
+        ctx.printer
+            .print_report(&view, name, || describe_success(Some(&view)))?;
+    }
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 

@@ -90,8 +90,7 @@ impl Kong {
                 Ok(()) => return Ok(()),
                 Err(ReloadFailure::Sent(failure)) => {
                     signals_sent += 1;
-                    let is_kong_down = self.running_processes().is_err();
-                    if is_kong_down || !self.is_explained_by_outage(&failure, started_at).await {
+                    if !self.is_explained_by_outage(&failure, started_at).await {
                         return Err(ReloadFailure::Sent(failure));
                     }
                     if signals_sent == MAX_RELOADS {
@@ -104,18 +103,18 @@ impl Kong {
                         return Ok(());
                     }
                 }
-                // Kong is unchanged, so the caller can wait without a rollback.
-                Err(not_sent) if signals_sent == 0 => return Err(not_sent),
-                // The outage continues, so wait and reload again. Unlike above, Kong's state cannot
-                // be verified first: that needs the position in Kong's log of the earlier reload,
-                // which this try has discarded.
-                Err(ReloadFailure::NotSent(failure))
-                    if failure.code == Code::DATABASE_UNREACHABLE =>
-                {
+                Err(ReloadFailure::NotSent(failure)) => {
+                    if signals_sent == 0 {
+                        return Err(ReloadFailure::NotSent(failure));
+                    }
+                    if failure.code != Code::DATABASE_UNREACHABLE {
+                        // An earlier try sent a signal, so the caller must roll back.
+                        return Err(ReloadFailure::Sent(failure));
+                    }
+                    // Wait, and then always reload again. To verify the earlier try instead, the
+                    // agent would need its position in Kong's log, which this try has discarded.
                     self.wait_for_database().await;
                 }
-                // An earlier try sent a signal, so the caller must roll back.
-                Err(ReloadFailure::NotSent(failure)) => return Err(ReloadFailure::Sent(failure)),
             }
         }
     }
@@ -131,6 +130,10 @@ impl Kong {
     }
 
     async fn is_explained_by_outage(&self, failure: &Failure, started_at: Instant) -> bool {
+        let is_kong_down = self.running_processes().is_err();
+        if is_kong_down {
+            return false;
+        }
         self.look_for_outage().await;
         failure.code == Code::DATABASE_UNREACHABLE
             || self.runtime.database_outage().since(started_at).is_some()

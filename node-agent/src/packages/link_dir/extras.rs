@@ -86,6 +86,7 @@ impl Packages {
 
         let mut conflicts = Conflicts::new();
         for &(plugin, placement) in &releases {
+            // A running release is compared only as the other one of a pair.
             if is_listed(running, plugin, placement) {
                 continue;
             }
@@ -94,17 +95,10 @@ impl Packages {
                 continue;
             }
 
-            for &(other_plugin, other_placement) in &releases {
-                if other_plugin == plugin {
-                    continue;
-                }
-                let other_extras = self.extras(other_plugin, other_placement);
-                let mut common_extras = other_extras.iter().filter(|path| extras.contains(*path));
-                let has_conflict = common_extras.any(|path| {
-                    self.extra_digest(plugin, placement, path)
-                        != self.extra_digest(other_plugin, other_placement, path)
-                });
-                if has_conflict {
+            // Two releases of one plugin never run together.
+            let of_other_plugins = releases.iter().filter(|(other, _)| *other != plugin);
+            for &(other_plugin, other_placement) in of_other_plugins {
+                if self.differ_in_any(&extras, plugin, placement, other_plugin, other_placement) {
                     let one = (plugin.clone(), placement.clone());
                     let other = (other_plugin.clone(), other_placement.clone());
                     conflicts.insert([one.clone(), other.clone()]);
@@ -113,6 +107,23 @@ impl Packages {
             }
         }
         conflicts
+    }
+
+    /// Whether the other release has one of the first one's `extras` with different content.
+    fn differ_in_any(
+        &self,
+        extras: &[String],
+        plugin: &PluginName,
+        placement: &Placement,
+        other_plugin: &PluginName,
+        other_placement: &Placement,
+    ) -> bool {
+        let other_extras = self.extras(other_plugin, other_placement);
+        let mut common_extras = other_extras.iter().filter(|path| extras.contains(*path));
+        common_extras.any(|path| {
+            self.extra_digest(plugin, placement, path)
+                != self.extra_digest(other_plugin, other_placement, path)
+        })
     }
 
     fn extra_digest(

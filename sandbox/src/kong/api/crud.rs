@@ -21,18 +21,18 @@ use crate::kong::exchange::Incoming;
 use crate::kong::lua::Refusal;
 use crate::kong::node::Node;
 
-/// A kind of entity.
+/// A table of Kong's datastore.
 #[derive(Clone, Copy)]
-struct Kind {
-    /// Its name in the datastore, such as `services`.
-    table: &'static str,
+struct Table {
+    /// The kind of its entities, such as `services`.
+    kind: &'static str,
     /// The field by which other entities refer to one, such as `service`.
     reference_field: &'static str,
 }
 
-/// The kind of entity that a path segment names.
-fn kind_of(segment: &str) -> Option<Kind> {
-    let (table, reference_field) = match segment {
+/// The table that a path segment names.
+fn table_of(segment: &str) -> Option<Table> {
+    let (kind, reference_field) = match segment {
         "services" => ("services", "service"),
         "routes" => ("routes", "route"),
         "consumers" => ("consumers", "consumer"),
@@ -40,25 +40,25 @@ fn kind_of(segment: &str) -> Option<Kind> {
         "key-auth" | "key-auths" => ("keyauth_credentials", "credential"),
         _ => return None,
     };
-    Some(Kind {
-        table,
+    Some(Table {
+        kind,
         reference_field,
     })
 }
 
-/// Like [`kind_of`], but API keys exist only while the plugin `key-auth` is loaded.
-fn available_kind(node: &Node, segment: &str) -> Option<Kind> {
-    let kind = kind_of(segment)?;
-    if kind.table == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
+/// Like [`table_of`], but API keys exist only while the plugin `key-auth` is loaded.
+fn available_table(node: &Node, segment: &str) -> Option<Table> {
+    let table = table_of(segment)?;
+    if table.kind == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
         return None;
     }
-    Some(kind)
+    Some(table)
 }
 
-/// The kind that a path segment names below a parent. `None` if Kong has no such path.
-fn nested_kind(node: &Node, parent: Kind, segment: &str) -> Option<Kind> {
-    let child = available_kind(node, segment)?;
-    match (parent.table, child.table) {
+/// The table that a path segment names below a parent. `None` if Kong has no such path.
+fn nested_table(node: &Node, parent: Table, segment: &str) -> Option<Table> {
+    let child = available_table(node, segment)?;
+    match (parent.kind, child.kind) {
         ("services", "routes" | "plugins")
         | ("routes", "plugins")
         | ("consumers", "plugins" | "keyauth_credentials") => Some(child),
@@ -86,11 +86,11 @@ struct Target<'a> {
 /// Serves a path; `None` when it names no collection of Kong's.
 pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let (collection, rest) = segments.split_first()?;
-    let kind = available_kind(node, collection)?;
+    let table = available_table(node, collection)?;
     let target = Target {
         node,
         request,
-        kind: kind.table,
+        kind: table.kind,
         parent: None,
         path: format!("/{collection}"),
     };
@@ -98,17 +98,17 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
         [] => target.serve_collection(),
         [key] => target.serve_entity(key),
         [key, field @ ("service" | "route" | "consumer")] => {
-            serve_foreign_key(node, request, kind.table, key, field)
+            serve_foreign_key(node, request, table.kind, key, field)
         }
         // Such as `/services/{key}/plugins`, perhaps followed by the key of one plugin.
         [key, child, child_key @ ..] if child_key.len() <= 1 => {
-            let child_kind = nested_kind(node, kind, child)?;
-            let parent = match find_parent(node, kind, key) {
+            let child_table = nested_table(node, table, child)?;
+            let parent = match find_parent(node, table, key) {
                 Ok(parent) => parent,
                 Err(error) => return Some(Err(error)),
             };
             let children = Target {
-                kind: child_kind.table,
+                kind: child_table.kind,
                 parent: Some(parent),
                 path: format!("/{collection}/{key}/{child}"),
                 ..target
@@ -122,12 +122,12 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
     })
 }
 
-fn find_parent(node: &Node, kind: Kind, key: &str) -> Result<Parent, ApiError> {
+fn find_parent(node: &Node, table: Table, key: &str) -> Result<Parent, ApiError> {
     let data = read(node)?;
-    let entity = data.find(kind.table, key).ok_or_else(ApiError::not_found)?;
+    let entity = data.find(table.kind, key).ok_or_else(ApiError::not_found)?;
     let id = entity["id"].as_str().ok_or_else(ApiError::not_found)?;
     Ok(Parent {
-        field: kind.reference_field,
+        field: table.reference_field,
         id: id.to_owned(),
     })
 }
@@ -162,14 +162,14 @@ fn serve_foreign_key(
     let id = entity[field]["id"]
         .as_str()
         .ok_or_else(ApiError::not_found)?;
-    let referenced_kind = kind_of(&format!("{field}s")).ok_or_else(ApiError::not_found)?;
+    let referenced_table = table_of(&format!("{field}s")).ok_or_else(ApiError::not_found)?;
     if request.parts.method == Method::DELETE {
         return Err(ApiError::method_not_allowed());
     }
     Target {
         node,
         request,
-        kind: referenced_kind.table,
+        kind: referenced_table.kind,
         parent: None,
         // A single entity has no next page.
         path: String::new(),

@@ -33,11 +33,16 @@ pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -
 }
 
 fn verbs_while_paused(operation: &OperationView) -> &'static [&'static str] {
-    if waits_for(operation, &[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) {
-        &["promote", "abort"]
-    } else if !has_failed_node(operation) {
-        &["resume", "abort"]
-    } else if waits_for(operation, &[Code::FAILURE_PAUSED]) {
+    let awaits_approval = waits_for(operation, &[Code::CANARY_PAUSED, Code::WAVE_PAUSED]);
+    if awaits_approval {
+        return &["promote", "abort"];
+    }
+    // Without a failed node, there is nothing to retry.
+    if !has_failed_node(operation) {
+        return &["resume", "abort"];
+    }
+    let is_paused_by_failure = waits_for(operation, &[Code::FAILURE_PAUSED]);
+    if is_paused_by_failure {
         &["retry", "abort"]
     } else {
         &["resume", "retry", "abort"]

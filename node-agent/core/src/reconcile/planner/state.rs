@@ -14,12 +14,16 @@ use super::PluginPlanner;
 use crate::reconcile::dropped_from_conf;
 
 impl PluginPlanner<'_> {
-    /// Whether the spec asks for what was proven, but the node differs from it.
+    /// Whether the node has reached the spec before, has drifted from it since, and the agent should
+    /// bring it back.
     pub fn needs_repair(&self) -> bool {
-        self.proven_list_matches_spec()
-            && !self.is_as_wanted()
-            && !self.is_foreign()
-            && !self.is_held_after_restore()
+        let has_drifted = self.proven_list_matches_spec() && !self.is_as_wanted();
+        if !has_drifted {
+            return false;
+        }
+        // A person decides if others have listed the plugin, or if the spec comes from a backup.
+        let is_left_to_person = self.is_foreign() || self.is_held_after_restore();
+        !is_left_to_person
     }
 
     /// Whether the proven list has the plugin as the spec wants it: with that release, or not at
@@ -100,7 +104,9 @@ impl PluginPlanner<'_> {
     fn is_loaded_state_unknown(&self) -> bool {
         let kong = &self.observed.kong;
         let is_managed = self.observed.managed.contains(self.plugin);
-        is_managed && !kong.facts.has_admin_api && kong.loaded.is_none()
+        // Without an Admin API to ask, the agent has to know with which list the workers started.
+        let can_tell_loaded_plugins = kong.facts.has_admin_api || kong.loaded.is_some();
+        is_managed && !can_tell_loaded_plugins
     }
 
     /// Whether `plugins` names the plugin, in kong.conf or in the prepared configuration.
@@ -118,22 +124,24 @@ impl PluginPlanner<'_> {
     /// Whether a cluster restored from a backup wants a state that the node does not have. A person
     /// decides which is right.
     pub fn is_held_after_restore(&self) -> bool {
-        let observed = self.observed;
-        let Some(enabled_at_restore) = observed.held.get(self.plugin) else {
+        let Some(enabled_at_restore) = self.observed.held.get(self.plugin) else {
             return false;
         };
         // The cluster has made a new decision since it was restored.
         if *enabled_at_restore != self.spec.enabled {
             return false;
         }
+        !self.proven_list_matches_spec() || !self.stored_releases_match_spec()
+    }
+
+    /// Whether the node's disk has exactly the releases that the spec wants there.
+    fn stored_releases_match_spec(&self) -> bool {
         let wanted: BTreeSet<Placement> =
             self.spec.staged.iter().map(ReleaseRef::placement).collect();
-        let stored = observed.stored.get(self.plugin);
-        let has_other_files = match stored {
-            Some(stored) => *stored != wanted,
-            None => !wanted.is_empty(),
-        };
-        !self.proven_list_matches_spec() || has_other_files
+        match self.observed.stored.get(self.plugin) {
+            Some(stored) => *stored == wanted,
+            None => wanted.is_empty(),
+        }
     }
 
     /// Whether the plugin is listed, but this agent has neither added it nor is to adopt it.

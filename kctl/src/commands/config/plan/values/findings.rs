@@ -67,10 +67,11 @@ impl Findings {
             .zip(&request.configs)
             .filter(|(_, config)| config.plugin == *plugin)
             .collect();
-        if !configs.is_empty() && !schema.simulated.is_empty() {
+        let fields_with_imitated_rules = &schema.simulated;
+        if !configs.is_empty() && !fields_with_imitated_rules.is_empty() {
             self.warnings.push(format!(
                 "only Kong can check {} of {plugin} {version}, after the install",
-                join_names(&schema.simulated)
+                join_names(fields_with_imitated_rules)
             ));
         }
 
@@ -80,29 +81,27 @@ impl Findings {
             .collect();
         let mut doubts = BTreeSet::new();
         for ((index, _), verdict) in configs.into_iter().zip(schema.judge(&bodies)?) {
-            if !verdict.is_certain && verdict.objections.is_empty() {
-                doubts.insert(format!(
-                    "a validator of {plugin} {version} needs Kong, and runs only after the install"
-                ));
-            }
-            for Objection { path, message } in &verdict.objections {
-                if verdict.is_certain {
-                    self.problems.push(ConfigProblem {
-                        code: Code::CONFIG_REJECTED.into(),
-                        message: message.clone(),
-                        index: Some(index),
-                        path: path.clone(),
-                        other: None,
-                    });
-                } else {
-                    doubts.insert(format!(
-                        "{plugin} {version} may reject {path} after the install: {message}"
-                    ));
-                }
+            if verdict.is_certain {
+                self.add_objections(index, &verdict.objections);
+            } else {
+                doubts.extend(describe_doubts(plugin, version, &verdict.objections));
             }
         }
         self.warnings.extend(doubts);
         Ok(())
+    }
+
+    /// Adds a problem for each objection to the request's configuration at `index`.
+    fn add_objections(&mut self, index: u32, objections: &[Objection]) {
+        for Objection { path, message } in objections {
+            self.problems.push(ConfigProblem {
+                code: Code::CONFIG_REJECTED.into(),
+                message: message.clone(),
+                index: Some(index),
+                path: path.clone(),
+                other: None,
+            });
+        }
     }
 
     /// Checks the plugin's configurations in Kong. Those that fail for the same reason share one
@@ -170,6 +169,21 @@ impl Findings {
             self.warnings.push(message);
         }
     }
+}
+
+/// The warnings for a verdict that is not certain.
+fn describe_doubts(plugin: &str, version: &str, objections: &[Objection]) -> Vec<String> {
+    if objections.is_empty() {
+        return vec![format!(
+            "a validator of {plugin} {version} needs Kong, and runs only after the install"
+        )];
+    }
+    objections
+        .iter()
+        .map(|Objection { path, message }| {
+            format!("{plugin} {version} may reject {path} after the install: {message}")
+        })
+        .collect()
 }
 
 /// Why a release does not accept an inherited configuration.

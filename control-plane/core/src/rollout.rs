@@ -78,7 +78,8 @@ pub struct Plan {
 
 /// Makes one round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
-    // Lost ephemeral nodes go first, so that `apply` passes no barrier on their reports.
+    // Expire lost ephemeral nodes (such as pods) first. Commands are applied in order, so their last
+    // reports then cannot let a step end.
     let mut plan = Plan {
         commands: ephemeral::plan_expiry(state, fleet, now),
         ..Plan::default()
@@ -184,6 +185,7 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
 
+        // A dry run on a frozen node or group would keep its plugin locked.
         if let Some(abort) = rehearsal::plan_abort_of_held_dry_run(self, step) {
             return Some(abort);
         }
@@ -202,6 +204,7 @@ impl<'a> PlanningRound<'a> {
             return settle_command(self.state, operation, verdicts);
         }
 
+        // Abort a removal that harms traffic.
         if let Some(abort) = traffic::removal::plan_abort(self) {
             return Some(abort);
         }
@@ -239,6 +242,7 @@ impl<'a> PlanningRound<'a> {
         if let Some(excuse) = rescue::plan_excuse(self, step) {
             return Some(excuse);
         }
+        // Roll back after a failed rehearsal, or choose the node that rehearses.
         if let Some(command) =
             rehearsal::plan_rollback(self, step).or_else(|| rehearsal::plan_assignment(self, step))
         {
@@ -255,12 +259,13 @@ impl<'a> PlanningRound<'a> {
     fn collect_verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
         let proof = RequiredProof::of(self, step);
         let mut verdicts = Vec::new();
-        for joined in node_lookup::join_nodes(self, step.nodes.len(), step.open_nodes()) {
-            let Some(grant) = joined.entry.grant else {
+        for open_node in node_lookup::join_nodes(self, step.nodes.len(), step.open_nodes()) {
+            let Some(grant) = open_node.entry.grant else {
+                // The node has not been dispatched yet.
                 continue;
             };
-            match barrier::judge(self, step, &proof, &joined, grant) {
-                Judgement::Decided(verdict) => verdicts.push((joined.node.clone(), verdict)),
+            match barrier::judge(self, step, &proof, &open_node, grant) {
+                Judgement::Decided(verdict) => verdicts.push((open_node.node.clone(), verdict)),
                 Judgement::Waiting(reason) => self.waiting.push(reason),
             }
         }
@@ -276,6 +281,7 @@ impl<'a> PlanningRound<'a> {
             self.waiting.extend(removal_waits);
             return None;
         }
+        // A node whose database is down cannot show that the release is healthy.
         match database::evaluate_gate(self, step) {
             WaveGate::Pass => {}
             WaveGate::Wait => return None,
@@ -316,7 +322,7 @@ impl<'a> PlanningRound<'a> {
             rehearsal::extend_summary(self.operation, step, barrier::summarize(self, step));
         let traffic_summary = traffic::summary::describe_step(self, step);
         // Some barriers of a removal rest on a scan for entities. The command names that scan's
-        // grant, so that `apply` can reject it if the scan is out of date.
+        // grant, so that members reject the command if the scan is out of date.
         let no_scan = Grant::default();
         let scan_grant = fence::required_scan(self.state, self.operation, self.operation.cursor)
             .unwrap_or(no_scan);

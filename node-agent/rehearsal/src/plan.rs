@@ -1,5 +1,6 @@
-//! What a rehearsal loads into its Kongs, and which requests it sends. A plan holds secrets, and
-//! never leaves the node.
+//! The plan of a *rehearsal*, which sends the same requests through temporary Kongs with the former
+//! and the new release of a plugin. The plan has their configuration and the requests. It holds
+//! secrets, and never leaves the node.
 //!
 //! There are two kinds of request: kctl *generates* some for each distinct configuration of a
 //! plugin, and the user may add *probes* with `--probe`.
@@ -47,7 +48,8 @@ pub struct Request {
     /// The plugin that it tests.
     pub plugin: PluginName,
     pub origin: Origin,
-    /// Method, path and headers. Without a `host`, that is `localhost`.
+    /// Method, path and headers; generated requests use this type too. The host defaults to
+    /// `localhost`.
     pub head: Probe,
     pub body: String,
     /// Kong treats it as if it had arrived over TLS.
@@ -87,7 +89,7 @@ pub struct Sample {
     pub route_id: String,
     /// For the configuration of a consumer. Kong treats the request as that consumer's.
     pub consumer_id: Option<String>,
-    /// How many equal configurations it stands for. If they have several samples, the first has
-    /// that number and the others have 0.
+    /// How many equal configurations this sample covers. If they are tested on several routes, only
+    /// the first sample counts them and the others have 0, so that a sum counts each once.
     pub configurations: u32,
 }

@@ -2,8 +2,8 @@
 //! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
 //! does the work.
 //!
-//! The step ends when two complete scans show every recorded entity. Entities that Kong rejects are
-//! listed in `refused` and do not block it.
+//! The step ends when two complete *scans*, in which the applier lists the entities in Kong, show
+//! all that the removal recorded. Entities that Kong rejects do not block it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -27,35 +27,35 @@ const MAX_LISTED_REFUSALS: usize = 20;
 pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     let applier = operation.applier.as_ref()?.node.clone();
-    let Some((task, _)) = applier_report(round) else {
+    let Some((scan, _)) = applier_report(round) else {
         let message = format!("{applier} is about to re-create plugin configurations");
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
 
     // List rejected entities before any return below, so that users see them while the step waits.
     // They do not block it.
-    report_refusals(round, task);
+    report_refusals(round, scan);
 
     // The applier must find the entities in consecutive scans.
-    if let Some(obstacle) = &task.waiting {
+    if let Some(obstacle) = &scan.waiting {
         return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
     }
-    if task.attached_in_a_row < COMPLETE_SCANS {
+    if scan.attached_in_a_row < COMPLETE_SCANS {
         let configurations = plural::count(operation.entities.len(), "plugin configuration");
         let message = format!("{applier} is re-creating {configurations}");
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     }
 
-    // Kong has the entities. The step still waits for data planes to load them, and for former
-    // appliers to stop.
-    if let Some(late) = data_planes::find_lagging(
+    // In hybrid mode, wait for each data plane that lacks the entities (`late`), unless its Kong
+    // has stopped.
+    if let Some(data_plane) = data_planes::find_lagging(
         round.state,
         round.fleet,
         round.now,
-        &task.late,
+        &scan.late,
         WaitUntil::Stopped,
     ) {
-        return wait_for_plane(round, late);
+        return wait_for_plane(round, data_plane);
     }
     if let Some(former) = find_active_former_applier(round) {
         let message = format!(
@@ -68,13 +68,13 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     Some(Command::ConcludeAttach {
         operation: operation.id.clone(),
         from: operation.cursor,
-        refused: task.refused.clone(),
-        summary: summarize(operation.entities.len(), task.refused.len()),
+        refused: scan.refused.clone(),
+        summary: summarize(operation.entities.len(), scan.refused.len()),
     })
 }
 
-fn report_refusals(round: &mut PlanningRound<'_>, task: &EntityReport) {
-    for (id, refusal) in task.refused.iter().take(MAX_LISTED_REFUSALS) {
+fn report_refusals(round: &mut PlanningRound<'_>, scan: &EntityReport) {
+    for (id, refusal) in scan.refused.iter().take(MAX_LISTED_REFUSALS) {
         let scope = round.operation.entities.get(id).map_or("", String::as_str);
         let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
         let since = round.step_started_at();

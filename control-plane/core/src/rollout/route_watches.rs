@@ -50,7 +50,7 @@ enum Subject<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct WatchVersion {
     key: String,
-    /// A removal only ever adds to its recorded entities.
+    /// A removal's list of entities only grows, so its length shows every change. 0 for others.
     entity_count: usize,
 }
 
@@ -86,7 +86,7 @@ impl WatchedChange<'_> {
     }
 }
 
-/// Lists the changes whose routes `node` reports. It visits no other node.
+/// Lists the changes whose routes `node` reports. It does not loop over the other nodes.
 pub fn list_changes<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
@@ -109,22 +109,24 @@ pub fn list_changes<'a>(
                 || applier.is_some_and(|applier| may_be_in_cluster(fleet, applier, cluster))
         };
 
-        for operation in list_checked_operations(state, group) {
-            let is_removal = operation.kind == OperationKind::Remove;
-            let subject = if is_removal && gets_configs_of(find_applier_or_peer(operation)) {
-                Subject::Removal(operation)
-            } else if is_own_group && !awaits_first_step(operation, node) {
-                Subject::Release(operation)
+        for operation in list_watched_operations(state, group) {
+            // A removal deletes configurations, so it can affect nodes of other groups too.
+            let (subject, affects_node) = if operation.kind == OperationKind::Remove {
+                let applier = find_applier_or_peer(operation);
+                (Subject::Removal(operation), gets_configs_of(applier))
             } else {
-                continue;
+                let has_reached_node = is_own_group && !awaits_first_step(operation, node);
+                (Subject::Release(operation), has_reached_node)
             };
-            let key = operation_key(operation);
-            changes.push(WatchedChange { key, subject });
+            if affects_node {
+                let key = operation_key(operation);
+                changes.push(WatchedChange { key, subject });
+            }
         }
 
         let applier = group.configs.applier.as_ref().map(|(node, _)| node);
         if gets_configs_of(applier) {
-            changes.extend(find_checked_revision(name, group));
+            changes.extend(find_watched_revision(name, group));
         }
     }
     changes
@@ -157,7 +159,7 @@ fn find_applier_or_peer(operation: &Operation) -> Option<&NodeId> {
     }
 }
 
-fn list_checked_operations<'a>(
+fn list_watched_operations<'a>(
     state: &'a ClusterState,
     group: &'a Group,
 ) -> impl Iterator<Item = &'a Operation> {
@@ -168,12 +170,12 @@ fn list_checked_operations<'a>(
         .filter(|operation| operation.policy.traffic != TrafficCheck::Off)
 }
 
-fn find_checked_revision<'a>(name: &GroupName, group: &'a Group) -> Option<WatchedChange<'a>> {
+fn find_watched_revision<'a>(name: &GroupName, group: &'a Group) -> Option<WatchedChange<'a>> {
     let revision = group.configs.newest()?;
     let watch = revision.watch.as_ref()?;
-    // The outcome of the watch clears its scopes.
-    let is_checked = watch.check != TrafficCheck::Off && !watch.scopes.is_empty();
-    is_checked.then(|| WatchedChange {
+    // A watch that has ended has no scopes left.
+    let is_watched = watch.check != TrafficCheck::Off && !watch.scopes.is_empty();
+    is_watched.then(|| WatchedChange {
         key: revision_key(name, revision),
         subject: Subject::Revision(&watch.scopes),
     })

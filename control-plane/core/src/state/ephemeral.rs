@@ -125,15 +125,16 @@ fn ensure_start_is_registered(
     )))
 }
 
-/// Checks that the agent may take the name. `replaces` is the log position at which the node of
-/// this name was accepted, as the leader saw it. `known_since` is that position now.
+/// Checks that the agent may take the name. `replaces` identifies the record that the leader meant
+/// to replace, by the log position at which that node was accepted.
 fn ensure_may_take_name(
     state: &ClusterState,
     node: &NodeId,
     agent: &EphemeralAgent,
     replaces: Grant,
 ) -> Result<(), Rejection> {
-    if known_since(state, node) != replaces {
+    let current_record_since = known_since(state, node);
+    if current_record_since != replaces {
         let message = format!("another agent was accepted as node {node} in the meantime");
         return Err(outdated(message));
     }

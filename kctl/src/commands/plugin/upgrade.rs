@@ -140,6 +140,7 @@ fn print_up_to_date(ctx: &CommandContext, plugins: &[&PluginView], lines: &[Stri
         .iter()
         .map(|plugin| format!("plugin/{}", plugin.name))
         .collect();
+    // No operation has started, so `-o json` prints `null`.
     let no_operation = None::<()>;
     ctx.printer
         .print_value(&no_operation, &names.join("\n"), || lines.concat())
@@ -179,9 +180,10 @@ async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec
             .hint(hint)
             .into());
     }
-    // The group does not list the plugin. Ask for it by name, to fail with the leader's message and
-    // hint.
-    installed.push(get_plugin(ctx, &name, group).await?);
+    // This request normally fails, and gives the user the leader's error and hint. It succeeds if
+    // the plugin has been installed since the list was read.
+    let just_installed = get_plugin(ctx, &name, group).await?;
+    installed.push(just_installed);
     Ok(installed)
 }
 
@@ -194,7 +196,8 @@ fn parse_plugin_name(argument: &Path) -> Result<String, Fault> {
         .hint("to upgrade from a path or a URL, use kctl plugin install"))
 }
 
-/// Cuts `@VERSION` off. It keeps capitals, which a plugin's name may have, unlike a rock's.
+/// Cuts `@VERSION` off. Parsing the argument as a rock would lowercase it, but a plugin's name may
+/// have capitals.
 fn without_version(argument: &Path) -> String {
     argument
         .to_string_lossy()

@@ -45,8 +45,8 @@ impl Kong {
 
         let running = self.running_plugins();
         let mut plugin_lists = vec![wanted];
-        // A rollback may drop any value, but other changes only defaults. Only the schema of the
-        // running release tells which values those are.
+        // Except in a rollback, a value may be dropped only if it is the running release's default.
+        // So that release's schema is needed too.
         if checks.values().any(|check| !check.may_drop_values) {
             plugin_lists.push(&running);
         }
@@ -54,7 +54,8 @@ impl Kong {
 
         let result = self.test_with_existing_configs(wanted, mode, checks).await;
         let depends_on_schemas = match &result {
-            // The declarative file may keep values that an earlier change has dropped.
+            // The declarative file may have a saved copy of values that an earlier change dropped.
+            // Only the schema tells whether the new release gets them back.
             Ok(_) => self.has_kept_values(),
             Err(failure) => is_about_configs(&failure.code),
         };
@@ -98,16 +99,27 @@ impl Kong {
         };
 
         let reading = self.read_existing_configs(&prepared, wanted, checks);
-        let reason = match self.unless_unresponsive(&prepared, reading).await {
+        let reason_to_skip = match self.unless_unresponsive(&prepared, reading).await {
             Some(Ok(configs)) => return self.test_in_scratch(wanted, mode, &configs).await,
-            Some(Err(failure)) if !self.can_skip_configs(&failure, mode, checks) => {
-                return Err(failure);
+            Some(Err(failure)) if self.can_skip_configs(&failure, mode, checks) => {
+                format!("Kong's Admin API failed ({})", failure.code)
             }
-            Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
+            Some(Err(failure)) => return Err(failure),
             None => "Kong's workers did not answer".to_owned(),
         };
+        self.test_skipping_configs(wanted, mode, checks, &reason_to_skip)
+            .await
+    }
 
-        // Go on without the configurations: the new release may be the fix for the Admin API.
+    /// Tests only the plugins, and warns that their configurations could not be read. Failing
+    /// instead could block the very release that repairs the Admin API.
+    async fn test_skipping_configs(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+        reason: &str,
+    ) -> Result<PreflightCheck, Failure> {
         let check = self.test_in_scratch(wanted, mode, &[]).await?;
         let names: Vec<&str> = checks.keys().map(PluginName::as_str).collect();
         let message = format!(

@@ -116,10 +116,8 @@ fn set_entries(
     let new_entries = grammar::escape(managed_path.entries(link_dir)?.as_bytes());
     let Some(setting) = conf.entry(KEY) else {
         // A new line replaces Kong's default path, so it must repeat that.
-        return Ok(conf.with_line(
-            KEY,
-            &[&new_entries, conf.style.lua_path.as_bytes()].concat(),
-        ));
+        let default_path = conf.style.lua_path.as_bytes();
+        return Ok(conf.with_line(KEY, &[&new_entries, default_path].concat()));
     };
     // kctl cannot edit a value that the text does not show, such as a reference to a vault.
     if !conf.is_plain_text(KEY) {
@@ -138,10 +136,12 @@ fn set_entries(
         return Ok(conf.text.clone());
     }
 
-    let mut splices = conf.deletions(setting, old_ranges);
-    let at = setting.line.file_position(value_start);
-    splices.push((at..at, new_entries));
-    Ok(conf.spliced(splices))
+    // Delete the old entries, and insert the new ones at the start of the value. Each edit is a
+    // range of the file with the bytes that replace it.
+    let mut edits = conf.deletions(setting, old_ranges);
+    let insert_at = setting.line.file_position(value_start);
+    edits.push((insert_at..insert_at, new_entries));
+    Ok(conf.spliced(edits))
 }
 
 fn remove_entries(conf: &KongConf, managed_path: &ManagedLuaPath) -> Vec<u8> {

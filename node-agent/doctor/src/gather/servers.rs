@@ -22,10 +22,10 @@ use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// `env` and `tree` are the prepared configuration and the processes of the node's Kong.
+/// `prepared` has the settings of the last `kong prepare`, and `tree` has Kong's processes.
 pub async fn gather(
     facts: &Facts,
-    env: Option<&KongEnv>,
+    prepared: Option<&KongEnv>,
     tree: Option<&ProcessTree>,
 ) -> PluginServers {
     let values = facts
@@ -35,12 +35,12 @@ pub async fn gather(
     let configured_servers = next_start_servers(&values, &facts.environment, facts.dialect.version);
     let mut servers = PluginServers {
         are_used: !configured_servers.is_empty()
-            || env.is_some_and(|env| !plugin_servers::of(env).is_empty()),
+            || prepared.is_some_and(|prepared| !plugin_servers::of(prepared).is_empty()),
         broken: find_broken(&configured_servers, &facts.working_dir),
         ..PluginServers::default()
     };
 
-    let (Some(env), Some(tree)) = (env, tree) else {
+    let (Some(prepared), Some(tree)) = (prepared, tree) else {
         return servers;
     };
     if !facts.is_running() {
@@ -51,7 +51,7 @@ pub async fn gather(
     let poller = Poller::every(POLL_INTERVAL).for_at_most(plugin_servers::start_time_left(tree));
     loop {
         servers.outages =
-            plugin_servers::find_outages(env, tree, &facts.prefix, &facts.working_dir).await;
+            plugin_servers::find_outages(prepared, tree, &facts.prefix, &facts.working_dir).await;
         if servers.outages.is_empty() || poller.pause().await == Err(TimedOut) {
             return servers;
         }
@@ -92,8 +92,12 @@ fn check_commands(server: &PluginServer, directory: &Path) -> Option<BrokenPlugi
     if let Some(why) = diagnose_command(&query, directory) {
         return Some(report("query_cmd", why));
     }
-    let why = diagnose_command(server.start.as_ref()?, directory)?;
-    Some(report("start_cmd", why))
+    if let Some(start) = &server.start
+        && let Some(why) = diagnose_command(start, directory)
+    {
+        return Some(report("start_cmd", why));
+    }
+    None
 }
 
 /// Whether a word of a shell command is `NAME=VALUE`.
@@ -128,10 +132,13 @@ fn diagnose_command(command: &str, directory: &Path) -> Option<String> {
         return Some(format!("{program} is not executable"));
     }
     // The program may be an interpreter, with a script as its first argument.
-    let script = words
-        .next()
-        .filter(|word| word.starts_with('/') && !Path::new(word).exists())?;
-    Some(format!("{script} does not exist"))
+    if let Some(script) = words.next()
+        && script.starts_with('/')
+        && !Path::new(script).exists()
+    {
+        return Some(format!("{script} does not exist"));
+    }
+    None
 }
 
 #[expect(clippy::disallowed_methods, reason = "it reads variables")]

@@ -41,7 +41,7 @@ const TYPICAL_KEYS: [&str; 8] = [
 /// A kong.conf or kong.yml as it was read.
 #[derive(Debug)]
 pub struct ConfFile {
-    /// The file itself, when the path given was a symbolic link.
+    /// The file's path, after following symbolic links.
     target: PathBuf,
     /// Where and what the file was when it was read; `None` if it is new.
     origin: Option<(Place, fs::Metadata)>,
@@ -107,12 +107,15 @@ impl ConfFile {
     }
 
     /// Checks that Kong's user may read the file. Otherwise that user could put a private file of
-    /// root in the place of kong.conf, and let the agent read it. `kong` finds that user, and is
+    /// root in the place of kong.conf, and let the agent read it. `find_kong_user` is
     /// called only if such a swap is possible.
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
-    pub fn check_readable_by(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
+    pub fn check_readable_by(
+        &self,
+        find_kong_user: impl FnOnce() -> Arc<Identity>,
+    ) -> Result<(), Failure> {
         let Some((place, metadata)) = &self.origin else {
             return Ok(());
         };
@@ -121,14 +124,14 @@ impl ConfFile {
         if !can_be_swapped {
             return Ok(());
         }
-        let kong = kong();
+        let kong_user = find_kong_user();
         // Skip the check if Kong's user is only a guess, and no link of another user leads here.
         // The agent may have to edit a file that only root can read before Kong starts.
-        if kong.source == Source::Guess && !place.has_foreign_link() {
+        if kong_user.source == Source::Guess && !place.has_foreign_link() {
             return Ok(());
         }
         place
-            .check_readable(metadata, &kong.rights)
+            .check_readable(metadata, &kong_user.rights)
             .map_err(|error| {
                 Failure::new(
                     Code::CONF_UNREADABLE,
@@ -155,10 +158,11 @@ impl ConfFile {
 
     /// The kind of the file, if it is not a kong.conf.
     pub fn wrong_file_kind(&self) -> Option<WrongFileKind> {
-        // The test does not apply to the kong.yml of an old Kong.
-        self.conf
-            .as_conf()
-            .and_then(|_| WrongFileKind::of(&self.text))
+        match self.conf {
+            NodeConf::Conf(_) => WrongFileKind::of(&self.text),
+            // The test does not apply to the kong.yml of an old Kong.
+            _ => None,
+        }
     }
 
     /// As [`Self::read`], but starts a new file if there is none, because Kong may take all its

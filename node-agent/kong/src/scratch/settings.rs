@@ -9,7 +9,7 @@
 //! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
 //! They inherit only those that cannot disturb the running Kong, and add their own listeners.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
@@ -97,21 +97,10 @@ impl Settings {
             ));
         };
 
-        let mut node_settings = conf.to_map();
-        for (name, value) in &variables {
-            if let Some(key) = inheritance::key_of(name) {
-                node_settings.insert(key, value.clone());
-            }
-        }
+        let node_settings = override_with_variables(conf.to_map(), &variables);
         let setting = |key: &str| node_settings.get(key).map_or("", String::as_str);
 
-        // Old versions of Kong cannot start without a database.
-        let needs_database = dialect.preflight_support == PreflightSupport::BootOnDatabase;
-        let datastore = if needs_database {
-            Datastore::NodeDatabase
-        } else {
-            Datastore::DbLess
-        };
+        let datastore = choose_datastore(dialect);
 
         // The scratch Kong must learn which plugins the node's plugin servers have, but must start
         // none of them. So it gets only the commands that print their schemas.
@@ -202,7 +191,9 @@ impl Settings {
     /// `bundled`, or has plugin servers.
     pub fn with_fewer_bundled_plugins(mut self, kept: Vec<String>) -> Option<Self> {
         let mut plugins = BTreeSet::from_iter(self.plugins);
-        if !plugins.remove("bundled") || self.lua_plugins.is_some() {
+        let had_bundled = plugins.remove("bundled");
+        let has_plugin_servers = self.lua_plugins.is_some();
+        if !had_bundled || has_plugin_servers {
             return None;
         }
         plugins.extend(kept);
@@ -291,6 +282,28 @@ impl Settings {
             settings.set("admin_ssl", "off");
         }
         settings
+    }
+}
+
+/// Applies the `KONG_*` variables to the `settings` of a kong.conf.
+fn override_with_variables(
+    mut settings: BTreeMap<String, String>,
+    variables: &Environment,
+) -> BTreeMap<String, String> {
+    for (name, value) in variables {
+        if let Some(key) = inheritance::key_of(name) {
+            settings.insert(key, value.clone());
+        }
+    }
+    settings
+}
+
+/// Old versions of Kong cannot start without a database, so they use the node's.
+fn choose_datastore(dialect: &Dialect) -> Datastore {
+    if dialect.preflight_support == PreflightSupport::BootOnDatabase {
+        Datastore::NodeDatabase
+    } else {
+        Datastore::DbLess
     }
 }
 

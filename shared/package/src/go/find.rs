@@ -72,12 +72,12 @@ fn pack(
     let dump_file = go_files.take_file(DUMP_FILE, &executables);
     let declaration = go_files.take_file(DECLARATION_FILE, &executables);
     let server_file = go_files.take_file(SERVER_FILE, &executables);
-    let mut server = ServerOptions::parse(&server_file.unwrap_or_default())?;
+    let mut server_options = ServerOptions::parse(&server_file.unwrap_or_default())?;
     if let Some(args) = &options.server_args {
-        server.override_args(args.clone());
+        server_options.override_args(args.clone());
     }
-    let data = go_files.choose_data(&executables, &server)?;
-    server.files = data.packed.keys().cloned().collect();
+    let data = go_files.choose_data(&executables, &server_options)?;
+    server_options.files = data.packed.keys().cloned().collect();
 
     let dump = match dump_file {
         Some(text) => parse_dump_file(&text)?,
@@ -86,7 +86,7 @@ fn pack(
                 Some(name) => name.clone(),
                 None => parse_plugin_name(&stem)?,
             };
-            run_dump(&name, &executables, &go_files, &data, server.args())?
+            run_dump(&name, &executables, &go_files, &data, server_options.args())?
         }
     };
     let plugin = read_plugin_name(&dump, options)?;
@@ -96,7 +96,7 @@ fn pack(
     files.extend(go_files.take_executables_with_data(&plugin, &executables, &data));
     let origins = list_origins(&plugin, executables);
 
-    let mut package = server.apply(Package::new(plugin, files)?)?;
+    let mut package = server_options.apply(Package::new(plugin, files)?)?;
     package.left_out = data.left_out.into_iter().take(MAX_LEFT_OUT).collect();
     // Rejects an invalid kctl.toml.
     package.nginx_settings()?;
@@ -149,6 +149,10 @@ fn parse_dump_file(text: &[u8]) -> Result<Dump, Fault> {
     })
 }
 
+fn contains_executable(directory: &str, executables: &Executables) -> bool {
+    executables.values().any(|path| path.starts_with(directory))
+}
+
 impl GoFiles {
     /// The paths of the executables for Linux, by plugin.
     fn group_by_plugin(&self) -> BTreeMap<&str, Vec<(Architecture, &String)>> {
@@ -167,29 +171,23 @@ impl GoFiles {
 
     /// Removes one of kctl's own files, such as kctl.toml, and returns its content.
     fn take_file(&mut self, name: &str, executables: &Executables) -> Option<Vec<u8>> {
-        let paths = self
-            .files
-            .keys()
-            .filter(|path| path::file_name(path) == name);
+        let mut paths: Vec<&String> = self.files.keys().collect();
+        paths.retain(|path| path::file_name(path) == name);
         let depth = |path: &&String| path::parts(path).count();
-        let is_above_executable = |path: &&String| {
-            let directory = path.trim_end_matches(name);
-            executables
-                .values()
-                .any(|executable| executable.starts_with(directory))
-        };
         let has_several_plugins = self.group_by_plugin().len() > 1;
         let path = if has_several_plugins {
             // Each plugin may have such a file, so take the nearest above this one's executables.
-            paths.filter(is_above_executable).max_by_key(depth)?.clone()
+            paths.retain(|path| contains_executable(path.trim_end_matches(name), executables));
+            paths.into_iter().max_by_key(depth)?.clone()
         } else {
-            paths.min_by_key(depth)?.clone()
+            // Take the one nearest to the root of the source.
+            paths.into_iter().min_by_key(depth)?.clone()
         };
         self.files.remove(&path)
     }
 
-    /// Removes the executables, and returns them by their paths in the release. Each gets a copy of
-    /// the data files beside it.
+    /// Removes the executables, and returns them by their paths in the release. Adds a copy of all
+    /// data files beside each.
     fn take_executables_with_data(
         &mut self,
         plugin: &PluginName,

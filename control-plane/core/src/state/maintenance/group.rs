@@ -38,11 +38,7 @@ pub(in crate::state) fn change_group(
         verb: change.verb().into(),
     };
 
-    let is_part_of_every_spec = matches!(
-        change,
-        GroupChange::SecretFields { .. } | GroupChange::Signers(_)
-    );
-    let changes_every_spec = is_part_of_every_spec && is_new_setting;
+    let changes_every_spec = is_new_setting && is_part_of_every_spec(&change);
     if is_new_setting {
         if let GroupChange::Signers(keys) = &change {
             ensure_all_signed(group, &state.operations, &state.releases, keys)?;
@@ -56,6 +52,13 @@ pub(in crate::state) fn change_group(
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+fn is_part_of_every_spec(change: &GroupChange) -> bool {
+    matches!(
+        change,
+        GroupChange::SecretFields { .. } | GroupChange::Signers(_)
+    )
 }
 
 /// Whether the group already has the setting that `change` asks for.

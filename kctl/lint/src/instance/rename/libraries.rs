@@ -5,7 +5,7 @@
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
 //! computed piece. The leading literals are its *known prefix*. A `file` is an index into the
-//! package's files.
+//! package's parsed files, the `chunks`.
 
 use std::collections::BTreeSet;
 
@@ -37,9 +37,8 @@ impl Renamer<'_> {
         loop {
             let former_count = moved.len();
             for &(file, required_file) in &requires {
-                let requires_moved_file =
-                    !self.is_library(required_file) || moved.contains(&required_file);
-                if self.is_library(file) && requires_moved_file {
+                let requires_plugin = !self.is_library(required_file);
+                if self.is_library(file) && (requires_plugin || moved.contains(&required_file)) {
                     moved.insert(file);
                 }
             }
@@ -51,9 +50,10 @@ impl Renamer<'_> {
 
     /// The file that an argument of `require` names, if it is a constant.
     fn find_required_file(&self, module: &Argument<'_>) -> Option<usize> {
-        let (name, None) = split_known_prefix(&module.value) else {
+        let (name, computed_piece) = split_known_prefix(&module.value);
+        if computed_piece.is_some() {
             return None;
-        };
+        }
         file_of(self.chunks, &name)
     }
 
@@ -64,14 +64,8 @@ impl Renamer<'_> {
         moved: &BTreeSet<usize>,
     ) -> Result<(), Fault> {
         for (file, module) in self.required_modules() {
-            let path_prefix = match split_known_prefix(&module.value) {
-                (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),
-                // If `lib/a/b.lua` derives a name from its own, assume that it may require any
-                // module below `lib`.
-                (_, Some(Piece::FromModuleName)) if self.is_library(file) => {
-                    self.chunks[file].path.split(['/', '.']).take(1).collect()
-                }
-                _ => continue,
+            let Some(path_prefix) = self.find_prefix_of_computed_name(file, module) else {
+                continue;
             };
             if moved
                 .iter()
@@ -81,6 +75,24 @@ impl Renamer<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The start of the paths that a computed name may stand for: `lib/` for `"lib." .. name`.
+    /// Returns `None` if the name is a constant, or if nothing is known about its start.
+    fn find_prefix_of_computed_name(&self, file: usize, module: &Argument<'_>) -> Option<String> {
+        let (known_prefix, Some(computed_piece)) = split_known_prefix(&module.value) else {
+            return None;
+        };
+        if !known_prefix.is_empty() {
+            return Some(known_prefix.replace('.', "/"));
+        }
+        // If `lib/a/b.lua` derives a name from its own, assume that it may require any module
+        // below `lib`.
+        if matches!(computed_piece, Piece::FromModuleName) && self.is_library(file) {
+            let top_directory = self.chunks[file].path.split(['/', '.']).next();
+            return top_directory.map(str::to_owned);
+        }
+        None
     }
 
     /// Whether an argument of `require` names one of the `moved` libraries.

@@ -37,7 +37,7 @@ pub(super) struct ChangePlan<'a> {
     pub names: Vec<String>,
     /// The prepared configuration before the change.
     pub prepared: KongEnv,
-    /// A shortcut in place of `kong prepare`, if one is possible.
+    /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not run.
     pub replacement: Option<PathReplacement>,
     pub cli: Cli,
     pub environment: Environment,
@@ -82,19 +82,23 @@ impl Kong {
         self.check_conf_is_in_effect(&conf, &prepared, wanted)
             .map_err(Refused)?;
 
-        // Kong's database must be up, and no configuration may use a plugin that the reload drops.
-        // That includes a configuration that was *posted* to `/config`.
+        // A configuration from `POST /config` must not use a plugin that the reload drops.
         let names = self.parse_plugin_names(&edited).map_err(Refused)?;
         self.check_posted_config_allows(&prepared, &names, IfBroken::Wait)
             .await
             .map_err(Waiting)?;
+
+        // The same holds for Kong's other configurations, and its database must be up. To save
+        // time, look meanwhile for a shortcut in place of `kong prepare`.
         let is_repair = wanted == before;
-        // To save time, look for a shortcut in place of `kong prepare` while those checks run.
         let (replacement, preconditions) = tokio::join!(
             self.plan_fast_prepare(&conf, &edited, &prepared, &tree),
             self.check_database_and_used_plugins(&prepared, &tree, &names, is_repair)
         );
         preconditions.map_err(Waiting)?;
+
+        // A reload reads the declarative file again, which must not change the running entities.
+        // This check is skipped if Kong's workers do not answer.
         let entities_check = self.check_reload_keeps_entities(&prepared, &wanted.unlisted);
         self.check_if_responsive(&prepared, &names, entities_check)
             .await

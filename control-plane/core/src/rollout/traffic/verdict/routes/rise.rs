@@ -1,10 +1,11 @@
 //! Finds a drastic rise in the share of a route's answers that have a [`Symptom`].
 //!
-//! The steps are those of [`super::super::shares`], but they count answers rather than seconds:
+//! It compares a node's answers (Kong's responses) `before` a change with those `since`:
 //!
 //! 1. **Size.** The share must have risen drastically over the route's own [`past`].
 //! 2. **Chance.** The more routes are compared, the less likely the rise must be by chance.
-//! 3. **Other causes.** It is *explained* if peers have it too, or if it is a fix.
+//! 3. **Other causes.** It is *explained* if peers have it too, or if it is a *fix*: the new
+//!    release admits clients that the former one denied by mistake.
 //! 4. **Clients.** The same clients must get other answers. A bot that comes or goes is no harm.
 //! 5. **Peers and duration.** A rise that stands out from the peers and lasts is *clear*.
 //!
@@ -96,9 +97,11 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     symptoms
 }
 
-/// Selects the past since the symptom's share last rose or fell (*turned*). One or two errors just
-/// before the change may begin an outage. But they are no turn if peers serve the route, because
-/// these would show it too.
+/// Selects the node's answers from before the change that the new ones are compared with.
+///
+/// Normally these begin where the symptom's share last rose or fell (*turned*), so that an outage
+/// from before the change is not blamed on it. But one or two *stray* errors may be no outage. If
+/// peers serve the route, they would reveal a real one, so the whole past is used then.
 fn select_own_past<'a>(
     change: RouteChange<'_>,
     subject: Subject,
@@ -178,7 +181,9 @@ impl<'a> Evidence<'a> {
     }
 
     fn judge(&self, comparisons: f64) -> Option<Finding> {
-        if self.find_p_value(self.since) > SUSPECT_CHANCE / comparisons || !self.is_worse() {
+        let may_be_chance = self.find_p_value(self.since) > SUSPECT_CHANCE / comparisons;
+        // A symptom that only replaces other bad answers makes nothing worse.
+        if may_be_chance || !self.is_worse() {
             return None;
         }
 
@@ -202,6 +207,7 @@ impl<'a> Evidence<'a> {
     /// Whether an outage that peers have too, or a fix, explains the rise.
     fn has_other_cause(&self) -> bool {
         let is_shared_outage = self.is_shared_by_peers() && self.has_risen_on_peers();
+        // In a large outage, a peer has too many affected routes to report them all.
         is_shared_outage || self.may_be_omitted_by_peer() || self.is_fix()
     }
 

@@ -67,7 +67,8 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
     Ok(Decision::Start(operation))
 }
 
-/// Finds the revision to restore: number `to`, or by default the one before the newest.
+/// Finds the revision to restore: number `to`, or by default the one before the newest. If the
+/// newest is a removal, it is itself the default, because it names the release that was removed.
 ///
 /// `removal_hint`: the hint for an undo that would have to remove the plugin.
 fn find_revision<'a>(
@@ -88,16 +89,7 @@ fn find_revision<'a>(
             );
             Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal_hint)
         })?,
-        to => history
-            .iter()
-            .find(|revision| revision.number == to)
-            .ok_or_else(|| {
-                Fault::new(
-                    Code::REVISION_NOT_FOUND,
-                    format!("{plugin} has no revision {to}, or it is no longer kept"),
-                )
-                .hint(format!("kctl plugin history {plugin}"))
-            })?,
+        number => find_by_number(history, plugin, number)?,
     };
     // Going back to an earlier removal would remove the plugin, but an undo only installs.
     // The newest removal is different: undoing it installs the release that it removed.
@@ -106,6 +98,18 @@ fn find_revision<'a>(
         return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
     }
     Ok(revision)
+}
+
+fn find_by_number<'a>(
+    history: &'a [Revision],
+    plugin: &str,
+    number: u32,
+) -> Result<&'a Revision, Fault> {
+    if let Some(revision) = history.iter().find(|revision| revision.number == number) {
+        return Ok(revision);
+    }
+    let message = format!("{plugin} has no revision {number}, or it is no longer kept");
+    Err(Fault::new(Code::REVISION_NOT_FOUND, message).hint(format!("kctl plugin history {plugin}")))
 }
 
 fn ensure_not_pruned(

@@ -15,9 +15,8 @@ pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
 const DEADLINE: Duration = Duration::from_secs(6);
 /// Limit for a child's output, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
-/// An environment variable with which a new process reserves no address space in advance. By
-/// default mimalloc reserves 1 GiB, and a limit on address space that is set later does not cover
-/// what it allocates there.
+/// Keeps the child's allocator, mimalloc, from reserving 1 GiB at its start. The limit on address
+/// space is set later, and would not cover allocations inside that reserve.
 const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
 const SIGKILL: i32 = 9;
 const SIGXCPU: i32 = 24;
@@ -51,7 +50,8 @@ impl fmt::Display for Death {
     }
 }
 
-/// Runs this executable as the isolated child. `files` follow the job in order.
+/// Runs this executable as the isolated child. Its input is the job as one line of JSON, followed by
+/// the bytes of `files`.
 ///
 /// # Errors
 /// Those of starting a process.
@@ -71,6 +71,12 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     for bytes in files {
         input.extend_from_slice(bytes);
     }
+    let (output, death) = communicate(&mut child, input);
+    Ok(parse_output(&output, death))
+}
+
+/// Sends `input` to the child, and waits for its end. Returns its output, and how it has ended.
+fn communicate(child: &mut Child, input: Vec<u8>) -> (Vec<u8>, Death) {
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
 
@@ -86,11 +92,15 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     });
 
     let is_late = end_of_output.recv_timeout(DEADLINE).is_err();
-    let death = reap(&mut child, is_late);
+    let death = reap(child, is_late);
     let text = reader.join().unwrap_or_default();
     let _write_result = writer.join();
+    (text, death)
+}
 
-    let text = String::from_utf8_lossy(&text);
+/// Parses one JSON message from each line. The output is complete if the last one is `Done`.
+fn parse_output(output: &[u8], death: Death) -> ChildOutput {
+    let text = String::from_utf8_lossy(output);
     let mut lines: Vec<ChildMessage> = text
         .lines()
         .filter_map(|l| serde_json::from_str(l).ok())
@@ -98,10 +108,10 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let is_complete = lines
         .pop_if(|last| matches!(last, ChildMessage::Done))
         .is_some();
-    Ok(ChildOutput {
+    ChildOutput {
         lines,
         death: if is_complete { None } else { Some(death) },
-    })
+    }
 }
 
 /// Waits for the child, or kills it if it is late. The result matters only for incomplete output.

@@ -71,8 +71,8 @@ fn find_overflow(line: &str, start: usize, room: usize) -> Option<usize> {
     Some(start + offset)
 }
 
-/// Chooses the end of a line that has room for the bytes `fitting`. Only an argument of a command
-/// may exceed that, because it would not work in two pieces.
+/// Chooses where to break. `fitting` is the part of `line` that fits on the current output line.
+/// The break comes later only for an argument of a command, which would not work in two pieces.
 fn find_break(line: &str, fitting: Range<usize>, commands: &[Range<usize>]) -> Option<Break> {
     let command_at = |at: usize| commands.iter().find(|command| command.contains(&at));
     // Take the best kind of pause, and the last one of that kind.
@@ -139,6 +139,7 @@ fn break_command(line: &str, fitting: Range<usize>, command: &Range<usize>) -> O
     Some(if at < command.end {
         Break::Command(at)
     } else {
+        // The command ends here, and ordinary text follows.
         Break::Sentence(at)
     })
 }
@@ -148,12 +149,17 @@ fn cut_word(line: &str, fitting: Range<usize>) -> Break {
     let head = &line[..fitting.end];
     let (before, word) = head.rsplit_once(' ').unwrap_or(("", head));
     let is_variable_or_setting = word.starts_with("KONG_") || before.ends_with(" =");
-    // Such a value breaks after a comma. One at the very end leaves no room for the backslash.
-    let comma = line[fitting.clone()].trim_end_matches(',').rfind(',');
-    match comma {
-        Some(at) if is_variable_or_setting => Break::Variable(fitting.start + at + 1),
-        _ => Break::Sentence(fitting.end),
+    if is_variable_or_setting && let Some(at) = find_end_of_last_comma(line, &fitting) {
+        return Break::Variable(at);
     }
+    Break::Sentence(fitting.end)
+}
+
+/// The offset after the last comma in `fitting` that leaves room for a backslash.
+fn find_end_of_last_comma(line: &str, fitting: &Range<usize>) -> Option<usize> {
+    let without_final_commas = line[fitting.clone()].trim_end_matches(',');
+    let comma = fitting.start + without_final_commas.rfind(',')?;
+    Some(comma + 1)
 }
 
 fn is_inside_quotes(line: &str, command: &Range<usize>, at: usize) -> bool {

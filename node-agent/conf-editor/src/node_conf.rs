@@ -1,7 +1,9 @@
-//! A node's configuration file, in the format that its Kong reads.
+//! A node's configuration file, in the format that its Kong reads: kong.conf, or kong.yml before
+//! Kong 0.9.
 //!
-//! kctl edits two values in it: the list of plugins, and the Lua path. Its own entries in that path
-//! lead to the *link directory*, from which Kong loads the plugins that kctl manages.
+//! kctl edits the list of plugins and the Lua path. Its own entries in that path lead to the *link
+//! directory*, from which Kong loads the plugins that kctl manages. In a kong.conf, it may also add
+//! lines of its own, such as the settings for nginx that a plugin needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -47,8 +49,8 @@ impl NodeConf {
         }
     }
 
-    /// All settings of a kong.conf; none of a kong.yml, which is never rendered and so never
-    /// compared.
+    /// All settings, to compare them with those that `kong prepare` has rendered. Empty for a
+    /// kong.yml, because such a Kong renders none.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         self.as_conf().map(KongConf::to_map).unwrap_or_default()
     }
@@ -99,7 +101,7 @@ impl NodeConf {
             .unwrap_or_default()
     }
 
-    /// The file with `change` applied. Every byte outside the two values stays the same.
+    /// The file with `change` applied. Every byte that `change` does not concern stays the same.
     ///
     /// # Errors
     /// As [`KongConf::edit`] and [`KongYml::edit`].

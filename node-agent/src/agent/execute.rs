@@ -4,6 +4,7 @@
 //! Each outcome goes into the *ledger*, the agent's state file, under the plugin's *grant*: the
 //! leader's permission for this change. A label such as `"ledger.failed"` names the write for the
 //! tests that inject faults. Kong loads plugins through a *link directory* of links to their files.
+//! A *placement* is a release together with the method that put its files on the node.
 
 use std::collections::BTreeMap;
 
@@ -42,9 +43,11 @@ impl Agent {
             } => {
                 self.preflight(&plugins, wanted, how, spec, observed).await;
             }
+            // Make the running Kong load `wanted`.
             Action::Enact { plugins, wanted } => {
                 self.enact(&plugins, wanted, spec, observed).await;
             }
+            // Kong is down, so make its next start load `wanted`.
             Action::Arrange {
                 plugin,
                 grant,

@@ -121,22 +121,20 @@ pub fn compare(input: &Input) -> Comparison {
     let builder = change::ChangeBuilder::new(input, &objects);
     for pair in &matches.all {
         match builder.build_change(pair) {
-            Ok(change) => {
-                result.ids.insert(pair.wanted.index, pair.id.clone());
-                match change {
-                    Some(change) => result.changes.push(change),
-                    None => result.unchanged += 1,
-                }
+            Ok(Some(change)) => result.changes.push(change),
+            Ok(None) => result.unchanged += 1,
+            Err(problems) => {
+                result.problems.extend(problems);
+                continue;
             }
-            Err(problems) => result.problems.extend(problems),
+        }
+        result.ids.insert(pair.wanted.index, pair.id.clone());
+    }
+    for entity in live.all {
+        if matches.to_delete.contains(entity.id.as_str()) {
+            result.changes.push(builder.build_deletion(entity));
         }
     }
-    result.changes.extend(
-        live.all
-            .iter()
-            .filter(|live| matches.to_delete.contains(live.id.as_str()))
-            .map(|live| builder.build_deletion(live)),
-    );
 
     result
         .problems
@@ -148,8 +146,8 @@ pub fn compare(input: &Input) -> Comparison {
 }
 
 impl Change {
-    /// Whether Kong's entity lacks nothing but kctl's tag. decK drops it whenever it writes the
-    /// same configuration.
+    /// Whether the change only adds the tag with which kctl marks its entities. decK drops that tag
+    /// whenever it writes the same configuration.
     pub fn only_adds_tag(&self) -> bool {
         let [FieldChange { path, old, new, .. }] = &self.fields[..] else {
             return false;

@@ -28,27 +28,29 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
         .files
         .iter()
         .filter(|(path, _)| path.ends_with(".lua"));
+    // These paths are relative to `plugins_dir`, such as `common/log.lua`.
     let mut pending: Vec<String> = lua_files
         .flat_map(|(_, source)| list_required(source))
         .collect();
 
     let mut bytes_read = 0;
-    while let Some(relative) = pending.pop()
-        && bytes_read <= MAX_TOTAL_BYTES
-    {
-        let path = format!("kong/plugins/{relative}");
-        let is_known = chosen
+    while let Some(relative) = pending.pop() {
+        if bytes_read > MAX_TOTAL_BYTES {
+            break;
+        }
+        let installed_path = format!("kong/plugins/{relative}");
+        let is_already_added = chosen
             .extra_modules
             .iter()
-            .any(|module| module.path == path);
-        if is_known || extras::check_module_path(&chosen.plugin, &path).is_err() {
+            .any(|module| module.path == installed_path);
+        if is_already_added || extras::check_module_path(&chosen.plugin, &installed_path).is_err() {
             continue;
         }
         if let Some(bytes) = read_module(plugins_dir, &relative) {
             bytes_read += bytes.len() as u64;
             pending.extend(list_required(&bytes));
             chosen.extra_modules.push(ExtraModule {
-                path,
+                path: installed_path,
                 tree_path: path_in_sources(plugins_dir, &relative),
                 bytes,
             });
@@ -101,8 +103,8 @@ fn is_common_folder(dir: &Path) -> bool {
     is_among_plugins && dir.is_dir() && !is_plugin_folder(dir)
 }
 
-/// All Lua files of a common folder that the user has named, by their paths below a Lua root. Any
-/// other source has none.
+/// Reads all Lua files of `source`, each with a path such as `kong/plugins/common/log.lua`. Returns
+/// nothing if `source` is not a common folder.
 pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault> {
     let Ok(dir) = fs::canonicalize(source) else {
         return Ok(Vec::new());

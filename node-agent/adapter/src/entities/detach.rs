@@ -39,17 +39,18 @@ impl Kong {
             .transpose()
     }
 
-    /// The text of that configuration, and its place for messages.
+    /// The text of that configuration, and its *place* for messages: the name of the file or
+    /// setting.
     pub(super) fn read_declared_text(
         &self,
         prepared: &KongEnv,
     ) -> Result<Option<(String, String)>, Failure> {
         if let Some(file) = self.declarative_file_path(prepared) {
-            if let Ok(place) = Place::resolve(&file) {
+            if let Ok(target) = Place::resolve(&file) {
                 // Remember where the path's symbolic links lead, so that a later edit notices if
                 // they were redirected. A redirection is harmless here: the file is only read, with
                 // the rights of Kong's user.
-                let _recorded = self.installation.targets().check_and_record(&file, &place);
+                let _recorded = self.installation.targets().check_and_record(&file, &target);
             }
             let text = read_text(&file, &self.identity().rights)?;
             return Ok(Some((text, file.display().to_string())));
@@ -85,10 +86,10 @@ impl Kong {
             return Failure::new(Code::DECLARED_IN_FILE, message);
         }
 
-        let managed_ids = self.managed_entries();
+        let ids_written_by_kctl = self.managed_entries();
         let users_entities: Vec<&Entity> = entities
             .iter()
-            .filter(|entity| !managed_ids.contains(&entity.id))
+            .filter(|entity| !ids_written_by_kctl.contains(&entity.id))
             .collect();
         if users_entities.is_empty()
             && let Some(file) = self.declarative_file_path(prepared)
@@ -144,6 +145,7 @@ impl Kong {
 
         // The entities are gone. Give connected data planes time for the push before any of them
         // counts as late.
+        // `record_unused` returns for how long the plugin has had no entities.
         let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return Err(push_pending_failure(

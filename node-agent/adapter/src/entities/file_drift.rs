@@ -20,8 +20,8 @@ use crate::Kong;
 
 impl Kong {
     /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins.
-    /// The file may have more than Kong, because its owner cannot load a configuration before its
-    /// plugin is installed.
+    /// The reload may add entities: the file can have a configuration that Kong could not load so
+    /// far, because its plugin was not installed.
     ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -38,8 +38,8 @@ impl Kong {
         let Some(api) = self.admin_api(prepared) else {
             return Ok(());
         };
-        // Nothing can be posted to an Admin API that is down or broken, and this reload may be what
-        // repairs it.
+        // If Kong is down or its Admin API fails, its entities cannot be compared. Allow the reload
+        // then, because it may be what repairs Kong.
         if self.running_processes().is_err() {
             return Ok(());
         }
@@ -70,6 +70,7 @@ fn is_unintended_loss(difference: &Difference, removed: &BTreeSet<PluginName>) -
 }
 
 /// Checks that loading `edited`, which `edit` made of `former`, changes only what `edit` names.
+/// `place` names the file in messages.
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -83,10 +84,9 @@ pub(super) async fn check_only_edit_takes_effect(
     if has_loaded(api, former).await? {
         return Ok(());
     }
-    ensure_no_differences(
-        place,
-        &edit.drop_planned_differences(find_differences(api, place, edited).await?),
-    )
+    let differences = find_differences(api, place, edited).await?;
+    let side_effects = edit.drop_planned_differences(differences);
+    ensure_no_differences(place, &side_effects)
 }
 
 /// Whether Kong has loaded exactly this text.

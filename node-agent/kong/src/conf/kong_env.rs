@@ -70,15 +70,7 @@ impl KongEnv {
         let failed = |error: io::Error| read_failure(path, &error);
         let metadata = fs::metadata(path).map_err(failed)?;
 
-        // Kong writes no comments after these values, whatever its rules for comments in kong.conf
-        // are.
-        let grammar = match dialect.grammar {
-            Grammar::Conf(style) => Grammar::Conf(Style {
-                comments: Comments::Unescaped,
-                ..style
-            }),
-            Grammar::Yml(key) => Grammar::Yml(key),
-        };
+        let grammar = grammar_of_prepared_file(dialect);
         let conf = NodeConf::parse(&guarded::read(path).map_err(failed)?, grammar)?;
         // A complete file always names its prefix.
         if conf.get("prefix").is_none() {
@@ -119,23 +111,13 @@ impl KongEnv {
             return Err(Failure::new(Code::PREFIX_DIFFERS, message));
         }
 
-        let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
-            format!(
-                "0.0.0.0:{}",
-                conf.get("admin_api_port").unwrap_or_else(|| "8001".into())
-            )
-        });
+        let database = conf.get("database").unwrap_or_else(|| "cassandra".into());
+        let lua_path = rendered_lua_path(prefix).unwrap_or_default();
         let values = BTreeMap::from([
             ("prefix".to_owned(), working_dir),
-            ("admin_listen".to_owned(), admin),
-            (
-                "database".to_owned(),
-                conf.get("database").unwrap_or_else(|| "cassandra".into()),
-            ),
-            (
-                "lua_package_path".to_owned(),
-                rendered_lua_path(prefix).unwrap_or_default(),
-            ),
+            ("admin_listen".to_owned(), legacy_admin_address(conf)),
+            ("database".to_owned(), database),
+            ("lua_package_path".to_owned(), lua_path),
         ]);
         let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
         Ok(Self {
@@ -259,9 +241,10 @@ impl KongEnv {
             .map(|key| self.get(key).unwrap_or("logs/error.log"));
         let mut paths: Vec<PathBuf> = Vec::new();
         for value in configured {
-            // `path level`; `syslog:…` and `stderr` are not files.
+            // A value is a path, and perhaps a level: `logs/error.log warn`.
             let name = value.split_whitespace().next().unwrap_or_default();
             let path = match name {
+                // In a container, the agent copies this stream to a file.
                 "stderr" => supervised::Stream::Error.copy_path(),
                 _ if name.is_empty() || name.starts_with("syslog:") => None,
                 _ => log_file::locate(prefix, name),
@@ -310,6 +293,27 @@ impl KongEnv {
             Err(_) => path.starts_with(prefix),
         }
     }
+}
+
+/// Old versions have odd rules for where a comment begins in kong.conf, which can cut a value short.
+/// Kong writes no comments after the values of `.kong_env`, so use the newest rule for all versions:
+/// only a `#` without a backslash begins a comment.
+fn grammar_of_prepared_file(dialect: &Dialect) -> Grammar {
+    match dialect.grammar {
+        Grammar::Conf(style) => Grammar::Conf(Style {
+            comments: Comments::Unescaped,
+            ..style
+        }),
+        Grammar::Yml(key) => Grammar::Yml(key),
+    }
+}
+
+fn legacy_admin_address(conf: &NodeConf) -> String {
+    if let Some(address) = conf.get("admin_api_listen") {
+        return address;
+    }
+    let port = conf.get("admin_api_port").unwrap_or_else(|| "8001".into());
+    format!("0.0.0.0:{port}")
 }
 
 fn read_failure(path: &Path, error: &io::Error) -> Failure {

@@ -78,16 +78,24 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Finds the first call with an uncaught error that may be due to the tested plugin.
+/// Finds the first call of a plugin's code with an uncaught error that may be due to the tested
+/// plugin.
 pub(super) fn find_error<'a>(exchange: &'a Exchange, tested_plugin: &str) -> Option<&'a Call> {
     exchange
         .calls
         .iter()
-        .filter(|call| call.error.is_some())
-        // If the rehearsal denied the call something, such as the network, that caused the error.
-        .filter(|call| call.need.is_none())
-        // Another plugin may throw because of what the tested one did to the request.
-        .find(|call| call.plugin == tested_plugin || affects_answer(call))
+        .find(|call| may_be_error_of(call, tested_plugin))
+}
+
+fn may_be_error_of(call: &Call, tested_plugin: &str) -> bool {
+    // `need` names something that the call needed and the rehearsal denied, such as the network.
+    let is_caused_by_rehearsal = call.need.is_some();
+    if call.error.is_none() || is_caused_by_rehearsal {
+        return false;
+    }
+    // Another plugin may throw because of what the tested one did to the request. That counts only
+    // if the client can notice it.
+    call.plugin == tested_plugin || affects_answer(call)
 }
 
 fn affects_answer(call: &Call) -> bool {

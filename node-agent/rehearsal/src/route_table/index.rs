@@ -21,9 +21,9 @@ const MAX_GROUPS_OF_START: usize = 4;
 /// The groups of one keyword are next to each other, so a range gives their positions.
 #[derive(Debug, Default)]
 pub struct PathIndex {
-    /// By the hash of a start. The text itself is not compared, which saves a miss of the CPU's
-    /// cache. A crafted collision only counts a request for a route that the client could call
-    /// anyway.
+    /// By the hash of a start. For speed, a lookup does not compare the text itself. A client could
+    /// craft a path with the same hash, but its request would then merely be counted for a route
+    /// that it could have called anyway.
     by_start: FxHashMap<u64, Range<usize>>,
     /// The lengths of all starts, ascending. A path is looked up once for each.
     start_lengths: Vec<usize>,
@@ -57,7 +57,7 @@ impl PathIndex {
         let mut index = Self::default();
         let mut ordered = Vec::with_capacity(groups.len());
         let mut inner_texts = Vec::new();
-        for (Keyword { text, place }, groups) in file_groups(groups, &required) {
+        for (Keyword { text, place }, groups) in group_by_keyword(groups, &required) {
             let positions = ordered.len()..ordered.len() + groups.len();
             ordered.extend(groups);
             match place {
@@ -120,8 +120,8 @@ impl PathIndex {
 /// The parts of `text` that have a slash on both sides.
 fn list_segments(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut parts = text.split(|byte| *byte == b'/');
-    parts.next();
-    parts.next_back();
+    let _before_first_slash = parts.next();
+    let _after_last_slash = parts.next_back();
     parts
 }
 
@@ -142,7 +142,7 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
 }
 
 /// Lists the groups of each keyword. `required` has the texts that each group needs in a path.
-fn file_groups(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<Keyword<'_>, Vec<Group>> {
+fn group_by_keyword(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<Keyword<'_>, Vec<Group>> {
     let mut frequencies: BTreeMap<Keyword, usize> = BTreeMap::new();
     for literals in required {
         for keyword in list_inner_keywords(literals).chain([start_keyword(literals)]) {
@@ -180,8 +180,8 @@ fn start_keyword(literals: &Literals) -> Keyword<'_> {
     }
 }
 
-/// Collects the texts that a path needs to pass all tests of `group`. Of two starts, such as `/a`
-/// and `/a/b`, `max` keeps the longer.
+/// Collects the texts that a path needs to pass all tests of `group`. If a path must have two
+/// starts, one begins with the other, as `/a/b` does with `/a`. `max` then keeps the longer.
 fn find_literals(group: &Group) -> Literals {
     let mut all = Literals::default();
     for test in group.path_tests() {

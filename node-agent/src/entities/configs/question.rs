@@ -34,7 +34,7 @@ use super::exchange::Exchange;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Requests to Kong's validator at the same time.
 const CONCURRENT_VALIDATIONS: usize = 8;
-/// Stands in an answer for the lack of a digest of Kong's entities.
+/// An answer has a digest of Kong's entities. This value means that it has none.
 const NO_DIGEST: u64 = 0;
 
 /// Answers questions. Clones share the limit of one question at a time.
@@ -65,25 +65,22 @@ impl Questions {
     }
 
     async fn answer_in_time(&self, id: u64) -> Result<Answer, Failure> {
-        let question = timeout(FETCH_TIMEOUT, self.exchange.fetch_question(id))
-            .await
-            .map_err(|_| {
-                Failure::new(
-                    Code::UNREACHABLE,
-                    "the leader did not send the request in time",
-                )
-            })??;
+        let Ok(question) = timeout(FETCH_TIMEOUT, self.exchange.fetch_question(id)).await else {
+            let message = "the leader did not send the request in time";
+            return Err(Failure::new(Code::UNREACHABLE, message));
+        };
+        let question = question?;
+
         let time_limit = question.time_limit();
-        // Each request to Kong has a much shorter limit. So this one means slow, not unreachable.
-        timeout(time_limit, self.compute_answer(question))
-            .await
-            .map_err(|_| {
-                let message = format!(
-                    "the comparison took more than {} s; Kong or its machine is too busy",
-                    time_limit.as_secs()
-                );
-                Failure::new(Code::NODE_DEADLINE, message)
-            })?
+        let Ok(answer) = timeout(time_limit, self.compute_answer(question)).await else {
+            // An unreachable Kong would have failed a single request long before. So it is slow.
+            let message = format!(
+                "the comparison took more than {} s; Kong or its machine is too busy",
+                time_limit.as_secs()
+            );
+            return Err(Failure::new(Code::NODE_DEADLINE, message));
+        };
+        answer
     }
 
     async fn compute_answer(&self, question: Question) -> Result<Answer, Failure> {
@@ -100,6 +97,7 @@ impl Questions {
         let mut answer = question.answer(&kong);
         answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
+        // It would not identify the group's state, so leave it out.
         answer.digest = if kong.declarative {
             NO_DIGEST
         } else {

@@ -31,7 +31,8 @@ pub struct Node<'a> {
     pub file: &'a str,
     /// The line of its last token, from 1.
     pub line: usize,
-    /// Where an expression is in the file. Other nodes have the token that was read last.
+    /// For an expression, its bytes in the file. For any other node, the bytes of the token that
+    /// the parser had just read.
     pub bytes: Range<usize>,
     pub context: Context,
 }
@@ -44,7 +45,7 @@ pub struct Context {
     pub is_in_function: bool,
     /// Anywhere between an `if` and its `end`.
     pub is_in_if: bool,
-    /// The number of table constructors.
+    /// How many table constructors enclose the node.
     pub table_depth: u16,
 }
 
@@ -53,7 +54,7 @@ pub enum Access {
     Read,
     /// A read that only tests the value, as in `if x then`.
     Test,
-    /// A read that expects no value, as in `type(x)` or `x = x or 1`.
+    /// A read that allows for the value to be `nil`, as in `type(x)` or `x = x or 1`.
     Probe,
     Write,
 }
@@ -70,7 +71,7 @@ pub enum Variable<'a> {
 pub enum Kind<'a> {
     /// An expression whose value does not matter, such as a sum.
     Other,
-    /// A value that is not followed, such as the second result of a call.
+    /// A value that the analysis does not track, such as the second result of a call.
     Unknown,
     Nil,
     /// `...`
@@ -82,7 +83,8 @@ pub enum Kind<'a> {
     /// The declaration of a variable or parameter.
     Local {
         name: &'a str,
-        /// The previous declaration that is still visible.
+        /// The nearest earlier `Local` that is still in scope. These links form a list of all
+        /// visible variables.
         outer: Option<NodeId>,
     },
     LocalUse {
@@ -92,12 +94,13 @@ pub enum Kind<'a> {
     },
     Global {
         name: &'a str,
-        /// The last local variable that is visible there.
+        /// The innermost `Local` in scope, where the list of the visible variables begins.
         scope: Option<NodeId>,
         access: Access,
         /// See [`Program::last_assignment`].
         assignment: Option<NodeId>,
     },
+    /// `table.name` or `table["name"]`
     Member {
         table: NodeId,
         name: &'a str,
@@ -207,16 +210,15 @@ impl<'a> Program<'a> {
     /// For the use of a variable: the nearest assignment to it above, but not one in another branch
     /// of the same `if`. `None` if there is none, or if it has [`Form::Other`].
     pub fn last_assignment(&self, node: NodeId) -> Option<NodeId> {
-        let (Kind::LocalUse { assignment, .. } | Kind::Global { assignment, .. }) =
-            *self.kind(node)
-        else {
-            return None;
+        let assignment = match *self.kind(node) {
+            Kind::LocalUse { assignment, .. } | Kind::Global { assignment, .. } => assignment?,
+            _ => return None,
         };
-        match self.kind(assignment?) {
+        match self.kind(assignment) {
             Kind::Assignment {
                 form: Form::Other, ..
             } => None,
-            _ => assignment,
+            _ => Some(assignment),
         }
     }
 

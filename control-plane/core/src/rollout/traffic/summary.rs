@@ -74,6 +74,7 @@ fn describe_removal(round: &PlanningRound<'_>) -> String {
             let nodes = removal::judge_nodes(round, changed_at);
             describe_group_change(round.state, round.fleet, &round.operation.group, &nodes)
         }
+        // The traffic was not watched: either the cluster cannot do so, or the user declined.
         None if round.state.feature_level < Level::FOUR => OLDER_MEMBER.to_owned(),
         None => UNCHECKED.to_owned(),
     }
@@ -110,10 +111,11 @@ pub(super) fn describe_group_change(
         None => Vec::new(),
     };
     let requests = describe_all_requests(total.requests, &clauses);
+    let has_readable_log = unreadable_logs.len() < nodes.len();
     clauses.push(match total.lua_errors {
         0 if total.requests == 0 => "no traffic seen".to_owned(),
         // Without a readable error log, a count of 0 does not show that there were no errors.
-        0 if unreadable_logs.len() == nodes.len() => requests,
+        0 if !has_readable_log => requests,
         0 => format!("{requests}, {NO_LUA_ERRORS}"),
         errors => format!("{requests}, {}", count(errors, "uncaught error")),
     });
@@ -157,7 +159,7 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
             .filter(|error| error.release == Some(operation.release))
             .map(|error| error.count)
             .sum::<u64>();
-        // The node's latest reload is the one that took the release away.
+        // Reloads are listed newest first, and the newest one has rolled the release back.
         let restored_at = traffic.history.reloads().next().unwrap_or_default();
         longest_ms = longest_ms.max(restored_at.since(*loaded_at));
     }

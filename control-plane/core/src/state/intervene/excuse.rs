@@ -1,9 +1,7 @@
-//! Applies `kctl operation excuse`: the operation's steps no longer wait for a node. A removal
-//! still has to *scan* Kong for the plugin's configurations, because the whole group shares them.
+//! Applies `kctl operation excuse`: the operation's steps no longer wait for a node.
 //!
-//! The excuse becomes the node's result (*verdict*) in every unfinished step. If the operation
-//! could not remove the plugin from the node, the group records that, and it stays in the node's
-//! desired state (*spec*) as a leftover.
+//! The excuse becomes the node's result (*verdict*) in every unfinished step. If a removal skips a
+//! node in this way, the plugin stays in that node's desired state as a leftover.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
@@ -67,8 +65,9 @@ pub(super) fn excuse(
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         step.excuse(node, at.proposed_at);
     }
-    // The node may have been the last one that a wave of a removal waited for. The scan is then
-    // due, and the new generation marks the nodes' specs as changed.
+    // After each wave of nodes, a removal scans Kong for new configurations of the plugin. If the
+    // wave waited only for this node, request that scan now. The request is part of a node's
+    // desired state, and `generation` records when such a state last changed.
     if entities::request_scan_if_wave_complete(operation, at, operation.cursor) {
         state.generation = at.index;
     }

@@ -48,8 +48,8 @@ pub enum NodeChange {
         nonce: String,
         /// The number of the agent's start.
         boot: u64,
-        /// `Node.since` at the time of the decision; zero if the node was unknown. `None` in older
-        /// logs.
+        /// The log entry that had registered the node's installation when the person decided; zero
+        /// if the node was unknown. `None` in older logs.
         #[serde(default)]
         since: Option<Grant>,
     },
@@ -76,7 +76,7 @@ pub enum GroupChange {
         plugin: String,
         paths: BTreeSet<String>,
     },
-    /// Public keys; empty: plugins need no signature.
+    /// Sets the public keys that may sign plugins; empty: plugins need no signature.
     Signers(BTreeSet<String>),
 }
 

@@ -12,10 +12,14 @@ const REQUEST_COUNT_TOLERANCE: u64 = 1;
 const BROKER_REQUESTS_PER_WORKER: u64 = 2;
 
 /// The requests that are in flight without any client, estimated as the lowest reading so far.
+///
+/// *Old workers* are those that still drain after a reload. Each keeps its request to the broker.
+/// If the level is 5 and a reload then leaves 4 old workers, a reading of 12 has 3 from clients.
 #[derive(Debug, Default)]
 pub(super) struct IdleLevel {
     lowest_reading: Option<u64>,
-    /// How many draining workers have their request to the broker in `lowest_reading`.
+    /// The fewest old workers since the level was first measured. Their requests were in every
+    /// reading, so they are already part of `lowest_reading`.
     included_old_workers: u64,
 }
 
@@ -24,8 +28,7 @@ impl IdleLevel {
         self.lowest_reading = None;
     }
 
-    /// Keeps the lowest number of draining workers since the level was first measured. Call it
-    /// first for each reading.
+    /// Updates `included_old_workers`. For each reading, call this before the two methods below.
     pub fn follow_old_workers(&mut self, old_workers: u64) {
         self.included_old_workers = match self.lowest_reading {
             Some(_) => self.included_old_workers.min(old_workers),
@@ -71,13 +74,13 @@ impl RequestTotal {
     /// Takes a reading of the counter, and returns the number of new requests.
     pub fn advance(&mut self, nginx_total: u64) -> u64 {
         // nginx counts the agent's requests too. The two counters started at different times, so
-        // their difference may wrap, and only its change has a meaning.
+        // the agent's may be the larger one. Wrapping is harmless: only the change is used.
         let total = nginx_total.wrapping_sub(admin_api::requests_sent());
         let baseline = *self.baseline.get_or_insert(total);
         let change = total.wrapping_sub(baseline).cast_signed();
-        let increase = change.max(0).unsigned_abs();
+        let increase = u64::try_from(change).unwrap_or(0);
 
-        // An increase that may be noise is left to add up with the next reading.
+        // A small increase may be noise. Keep the baseline, so that a real one is counted later.
         if increase <= REQUEST_COUNT_TOLERANCE {
             return 0;
         }

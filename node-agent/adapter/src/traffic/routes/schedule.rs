@@ -1,6 +1,8 @@
 //! Decides when the agent reads Kong's routes. Hundreds of nodes may share one database, so the
 //! pauses grow with the number of rows, and with each reading that was of no use.
 //!
+//! The agent keeps the routes in a *table*, to attribute requests to them. A configuration may have
+//! a *version*, which shows cheaply whether a reading would find anything new.
 //! A *watch* is the leader's request for the routes that a change in progress affects.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -8,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Kong takes about a hundredth of this to send a row.
+/// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const INTERVAL_PER_ROW: Duration = Duration::from_millis(30);
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
@@ -16,7 +18,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(600);
 const HURRY_FACTOR: u32 = 10;
 /// Comparing the version of a configuration costs at most one request for `/status`.
 const VERSION_INTERVAL: Duration = Duration::from_secs(2);
-/// A failure may last, for example if the agent's token may not read routes.
+/// Limits the backoff after failures. They can persist, as when the agent's token lacks a right.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The reason for a reading. Later variants are more urgent.
@@ -36,8 +38,10 @@ pub enum Need {
 }
 
 impl Need {
-    /// Whether the table is good enough if the configuration has the same version. A watch needs
-    /// the plugins too, and a reload gives unnamed routes other labels.
+    /// Whether the reading can be skipped if the configuration's version has not changed.
+    ///
+    /// Not for a watch, which also needs the plugins of the routes. Not for an unknown label
+    /// either: the metrics label an unnamed route by its id, which can change with a reload.
     pub fn accepts_same_version(self) -> bool {
         matches!(self, Self::Nothing | Self::Traffic | Self::UnknownRoute)
     }
@@ -77,7 +81,9 @@ impl Schedule {
             (_, Outcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
             (_, Outcome::SameVersion) => VERSION_INTERVAL,
             (Need::Traffic, _) => interval,
-            _ => hurried.min(interval),
+            (Need::UnknownRoute | Need::UnknownLabel | Need::FailedWatch, _) => {
+                hurried.min(interval)
+            }
         };
         now.duration_since(read_at) >= pause
     }
@@ -98,7 +104,7 @@ impl Schedule {
         self.useless_readings = match (need, outcome) {
             // Kong was not asked for routes, so no new pause begins.
             (_, Outcome::Skipped) => return,
-            // A change waits for the retry, so earlier failures do not delay it.
+            // A rollout waits for this reading. If it has failed, retry without the earlier backoff.
             (Need::NewWatch, _) => 0,
             (_, Outcome::Failed)
             | (Need::UnknownRoute | Need::UnknownLabel, Outcome::SameRoutes) => {

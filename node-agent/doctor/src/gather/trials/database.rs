@@ -65,7 +65,8 @@ impl Trials<'_> {
         if !facts.is_running() {
             return None;
         }
-        let api = self.location.admin_api(self.env?)?;
+        let prepared_settings = self.env?;
+        let api = self.location.admin_api(prepared_settings)?;
         match api.check_database().await {
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => Some(failure),
             _ => None,
@@ -103,9 +104,11 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
     let (code, text) = match output.code {
         Some(0) => return None,
         Some(EXIT_NEEDS_BOOTSTRAP) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
+        // Kong calls a migration "pending" if it lacks only `kong migrations finish`.
         Some(EXIT_PENDING_MIGRATIONS) if !DueMigrations::parse(&output.stdout).has_new() => {
             (Code::MIGRATIONS_UNFINISHED, outstanding)
         }
+        // kctl's `MIGRATIONS_PENDING` means something else: `kong migrations up` has yet to run.
         Some(EXIT_PENDING_MIGRATIONS | EXIT_NEW_MIGRATIONS) => {
             (Code::MIGRATIONS_PENDING, outstanding)
         }

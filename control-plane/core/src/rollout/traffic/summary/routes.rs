@@ -1,8 +1,8 @@
 //! The clauses of a traffic summary about the routes of a change, such as "41 requests on 2 of its
 //! 5 routes, served as before".
 //!
-//! A request is *certain* if the change has surely affected it. Other requests are judged too, but
-//! are never claimed for the plugin.
+//! A request is *certain* if the change has surely affected it. For others that may depend on a
+//! host, header or consumer that the log does not show, and the summary counts them separately.
 //!
 //! A *finding* is harm that the verdict on traffic has seen or suspects. A label is *ambiguous* if
 //! it stands for several routes that the access log cannot tell apart.
@@ -34,7 +34,7 @@ pub(super) struct RouteCoverage<'a> {
     has_findings: bool,
     /// The routes that had steady requests before the change, with their names. If one of them has
     /// no answer since, its requests may hang: the access log shows only those that have ended.
-    expected: BTreeMap<RouteKey, &'a str>,
+    steady_routes: BTreeMap<RouteKey, &'a str>,
     /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
     pub may_lack_requests: bool,
     /// Why an access log lacks the requests' hosts.
@@ -65,16 +65,18 @@ impl<'a> RouteCoverage<'a> {
 
     fn add_node(&mut self, state: &ClusterState, node: &JudgedNode<'a>, routes: NodeRoutes<'a>) {
         let watched = routes.watched;
-        let served_at = routes.node_time(node.served_at);
+        // From `served_at` on, all workers have the change. The series use the node's clock.
+        let start = routes.node_time(node.served_at);
         self.route_count = self.route_count.max(watched.route_count);
-        self.since += watched.total.since(served_at);
+        self.since += watched.total.since(start);
         self.omits_routes |= watched.omits_routes;
 
         self.may_lack_requests |= routes.report.are_statuses_delayed;
         // A route's silence means something only if the node has answered other requests.
-        if routes.all.since(served_at).answers() > 0 {
-            let steady_routes = node.list_steady_routes(routes.measured_at.since(node.served_at));
-            self.expected
+        if routes.all.since(start).answers() > 0 {
+            let elapsed_ms = routes.measured_at.since(node.served_at);
+            let steady_routes = node.list_steady_routes(elapsed_ms);
+            self.steady_routes
                 .extend(steady_routes.map(|(key, route)| (*key, route.label.name.as_str())));
         }
 
@@ -91,11 +93,11 @@ impl<'a> RouteCoverage<'a> {
         node: &JudgedNode<'a>,
         routes: NodeRoutes<'a>,
     ) {
-        let served_at = routes.node_time(node.served_at);
+        let start = routes.node_time(node.served_at);
         // Periods in which an earlier, reverted change was in effect are no baseline.
         let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
         for (key, route) in &routes.watched.listed {
-            let since = route.series.since(served_at);
+            let since = route.series.since(start);
             if since.answers() == 0 {
                 continue;
             }
@@ -116,7 +118,7 @@ impl<'a> RouteCoverage<'a> {
     /// Whether it is known that the routes have had no request at all.
     pub fn is_unvisited(&self) -> bool {
         self.visited.is_empty()
-            && self.expected.is_empty()
+            && self.steady_routes.is_empty()
             && !self.has_certain_requests()
             && !self.has_blind_node
     }
@@ -171,8 +173,8 @@ impl<'a> RouteCoverage<'a> {
     }
 
     fn find_silent_route(&self) -> Option<&'a str> {
-        let mut expected = self.expected.iter();
-        expected
+        self.steady_routes
+            .iter()
             .find(|(key, _)| !self.visited.contains_key(key))
             .map(|(_, name)| *name)
     }
@@ -207,6 +209,7 @@ impl<'a> RouteCoverage<'a> {
         Some(if before.answers() == 0 {
             format!("{errors} with 4xx or 5xx, none before to compare with")
         } else if has_new_errors || self.have_errors_risen(before) {
+            // There are more errors, but too few for a finding.
             format!("{errors} with 4xx or 5xx, no clear rise")
         } else if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()

@@ -1,13 +1,14 @@
 //! Runs the configured commands that take the node out of its load balancer before Kong is briefly
 //! unavailable, and bring it back afterwards.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::word_enum;
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -81,40 +82,44 @@ impl Hooks {
             .process_group(0)
             .kill_on_drop(true);
 
+        let output = self
+            .run_with_timeout(command, program)
+            .await
+            .map_err(failure)?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let text = [output.stdout, output.stderr].concat();
+        Err(failure(format!(
+            "{program} failed with {}{}",
+            output.status,
+            quote_last_line(&text)
+        )))
+    }
+
+    /// The error says why the command did not run to its end.
+    async fn run_with_timeout(&self, mut command: Command, program: &str) -> Result<Output, String> {
         let child = command
             .spawn()
-            .map_err(|e| failure(format!("cannot run {program}: {e}")))?;
-        let group = child
+            .map_err(|e| format!("cannot run {program}: {e}"))?;
+        let process_group = child
             .id()
             .and_then(|id| i32::try_from(id).ok())
-            .and_then(rustix::process::Pid::from_raw);
-        let outcome =
-            tokio::time::timeout(Duration::from_secs(self.timeout), child.wait_with_output()).await;
+            .and_then(Pid::from_raw);
 
-        match outcome {
-            Ok(Ok(output)) if output.status.success() => Ok(()),
-            Ok(Ok(output)) => {
-                let text = [output.stdout, output.stderr].concat();
-                Err(failure(format!(
-                    "{program} failed with {}{}",
-                    output.status,
-                    quote_last_line(&text)
-                )))
-            }
-            Ok(Err(e)) => Err(failure(format!("{program}: {e}"))),
-            Err(_) => {
-                if let Some(group) = group {
-                    // Kill its child processes too. It does not matter if the group has ended
-                    // already.
-                    let _best_effort =
-                        rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-                }
-                Err(failure(format!(
-                    "{program} was still running after {} s and was killed",
-                    self.timeout
-                )))
-            }
+        let limit = Duration::from_secs(self.timeout);
+        if let Ok(result) = tokio::time::timeout(limit, child.wait_with_output()).await {
+            return result.map_err(|e| format!("{program}: {e}"));
         }
+
+        // The timeout has dropped the child, and so killed it. Kill its own children too.
+        if let Some(process_group) = process_group {
+            let _best_effort = kill_process_group(process_group, Signal::KILL);
+        }
+        Err(format!(
+            "{program} was still running after {} s and was killed",
+            self.timeout
+        ))
     }
 }
 

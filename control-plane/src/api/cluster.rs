@@ -6,8 +6,10 @@
 
 use std::pin::Pin;
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codec::chunks;
+use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::cluster_service_server::ClusterService;
@@ -146,20 +148,8 @@ impl ClusterService for Api {
     ) -> Result<Response<Self::BackupStream>, Status> {
         self.confirm_leadership().await?;
         let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
-        let pieces = parts.flat_map(|part| {
-            let pieces: Vec<_> = match part {
-                Ok(part) => chunks(&part)
-                    .map(|data| {
-                        Ok(v1::Chunk {
-                            data: data.to_vec(),
-                        })
-                    })
-                    .collect(),
-                Err(fault) => vec![Err(fault.to_status(None))],
-            };
-            tokio_stream::iter(pieces)
-        });
-        Ok(Response::new(Box::pin(pieces)))
+        let messages = parts.flat_map(|part| tokio_stream::iter(split_into_messages(part)));
+        Ok(Response::new(Box::pin(messages)))
     }
 
     async fn version(
@@ -170,6 +160,20 @@ impl ClusterService for Api {
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: Level::SUPPORTED.0,
         }))
+    }
+}
+
+/// Splits one part of a backup into chunks that each fit into a gRPC message.
+fn split_into_messages(part: Result<Bytes, Fault>) -> Vec<Result<v1::Chunk, Status>> {
+    match part {
+        Ok(bytes) => chunks(&bytes)
+            .map(|data| v1::Chunk { data: data.to_vec() })
+            .map(Ok)
+            .collect(),
+        Err(fault) => {
+            let leader_url = None;
+            vec![Err(fault.to_status(leader_url))]
+        }
     }
 }
 

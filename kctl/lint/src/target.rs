@@ -1,4 +1,6 @@
 //! The version of Kong that a plugin is checked for.
+//!
+//! A [`KnownKong`] has what kctl knows about a *line* of Kong: a major and a minor version.
 
 use kctl_package::KnownKong;
 use kctl_shared::codes::Code;
@@ -38,17 +40,10 @@ impl KongTarget {
             .and_then(|part| part.parse().ok())
             .ok_or_else(invalid)?;
         let minor = match parts.next() {
-            None | Some("x") => NEWEST_MINORS
-                .iter()
-                .find(|(m, _)| *m == major)
-                .map(|(_, minor)| *minor)
-                .ok_or_else(invalid)?,
-            // `Self::number` has two digits for the minor version.
-            Some(part) => part.parse().ok().filter(|m| *m < 100).ok_or_else(invalid)?,
+            None | Some("x") => find_newest_minor(major).ok_or_else(invalid)?,
+            Some(part) => parse_minor(part).ok_or_else(invalid)?,
         };
-        let is_number_or_x = |part: &str| {
-            part == "x" || (!part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
-        };
+        // Further parts, such as the patch version, are checked but not kept.
         if parts.all(is_number_or_x) {
             Ok(Self { major, minor })
         } else {
@@ -73,6 +68,23 @@ impl KongTarget {
     pub fn number(self) -> u32 {
         self.major * 100 + self.minor
     }
+}
+
+fn find_newest_minor(major: u32) -> Option<u32> {
+    NEWEST_MINORS
+        .iter()
+        .find(|(known_major, _)| *known_major == major)
+        .map(|(_, minor)| *minor)
+}
+
+/// Accepts 0 to 99, because [`KongTarget::number`] has two digits for the minor version.
+fn parse_minor(part: &str) -> Option<u32> {
+    let minor: u32 = part.parse().ok()?;
+    (minor < 100).then_some(minor)
+}
+
+fn is_number_or_x(part: &str) -> bool {
+    part == "x" || (!part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
 }
 
 impl From<KongTarget> for KnownKong {

@@ -76,9 +76,9 @@ async fn run_supervisor(dir: &Path) -> Outcome {
         terminate.recv().await;
         token.cancel();
     });
-    let exit = supervise::run(plan, current_exe()?, shutdown).await;
+    let supervisor_result = supervise::run(plan, current_exe()?, shutdown).await;
     std::fs::remove_file(dir.join("dev.pid"))?;
-    Ok(exit?)
+    Ok(supervisor_result?)
 }
 
 async fn run_detached(args: &DevArgs) -> Outcome {
@@ -183,7 +183,7 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     // With `--once`, the demo ends by itself. Otherwise, Ctrl-C is the normal way to stop.
     let once = args.once;
-    let outcome = tokio::select! {
+    let demo_outcome = tokio::select! {
         outcome = run_demo(&plan, once) => outcome,
         _ = terminate.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => if once { Err(CliError::Interrupted) } else { Ok(()) },
@@ -191,19 +191,25 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
 
     eprintln!("stopping");
     shutdown.cancel();
-    let exit = supervisor
+    let supervisor_result = supervisor
         .await
         .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    // A temporary directory needs no clean-up, because dropping `temporary` deletes it.
-    if args.dir.is_some() {
-        plan.clean_up()?;
+    match temporary {
+        // The user chose the directory.
+        None => plan.clean_up()?,
+        Some(temporary) if refers_to_logs(&demo_outcome) => {
+            let _kept_path = temporary.keep();
+        }
+        // Dropping `temporary` will delete the directory.
+        Some(_) => {}
     }
-    // Keep a temporary directory, because this error refers to the logs in it.
-    if matches!(&outcome, Err(CliError::Fault(fault)) if fault.code == Code::DEV_UNHEALTHY) {
-        let _kept = temporary.map(tempfile::TempDir::keep);
-    }
-    outcome?;
-    Ok(exit?)
+    demo_outcome?;
+    Ok(supervisor_result?)
+}
+
+/// Whether the outcome is an error that tells the user to read the logs in the directory.
+fn refers_to_logs(outcome: &Outcome) -> bool {
+    matches!(outcome, Err(CliError::Fault(fault)) if fault.code == Code::DEV_UNHEALTHY)
 }
 
 fn print_hints(plan: &Plan) {

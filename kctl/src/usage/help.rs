@@ -63,7 +63,8 @@ pub fn add_examples(command: &Command) -> Command {
     if examples.is_empty() {
         return command.clone();
     }
-    let title = if path_of(command).is_empty() {
+    let is_top_level = path_of(command).is_empty();
+    let title = if is_top_level {
         "Try these first; they need no Kong:"
     } else {
         "Examples:"
@@ -96,11 +97,7 @@ fn list_common_options(command: &Command) -> Vec<&str> {
         return Vec::new();
     }
     let mut names = COMMON_OPTIONS.to_vec();
-    let path = path_of(command);
-    let noun = path.first().copied().unwrap_or_default();
-    let verb = path.get(1).copied().unwrap_or_default();
-    let supports_local = Effect::of(noun, verb).is_some();
-    if supports_local {
+    if supports_local(command) {
         names.push("local");
     }
     // Options under a heading are shared with other commands.
@@ -110,6 +107,16 @@ fn list_common_options(command: &Command) -> Vec<&str> {
     names.extend(own.filter_map(Arg::get_long));
     names.push("output");
     names
+}
+
+/// Whether the command can work on this machine's Kong, without a cluster.
+fn supports_local(command: &Command) -> bool {
+    // Such as `plugin` and `install`.
+    let path = path_of(command);
+    let noun = path.first().copied().unwrap_or_default();
+    let verb = path.get(1).copied().unwrap_or_default();
+    let effect_on_local_kong = Effect::of(noun, verb);
+    effect_on_local_kong.is_some()
 }
 
 fn prints_and_exits(arg: &Arg) -> bool {
@@ -128,6 +135,7 @@ fn is_rare(command: &Command) -> bool {
     RARE_COMMANDS.contains(&path_of(command).join(" ").as_str())
 }
 
+/// Hides rare subcommands, and each option that is neither essential nor in `optional`.
 fn show_only(command: &Command, optional: &[&str]) -> Command {
     let examples = find_examples(command);
     add_examples(command)

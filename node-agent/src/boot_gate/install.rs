@@ -2,7 +2,10 @@
 //! desired state.
 //!
 //! The *ledger*, the agent's state file, has the new spec or else the last known one. Without any,
-//! a container may start from its *fallback*, a directory of exported plugins.
+//! a container may start from its *fallback*, a directory of exported plugins. In the ledger,
+//! `proven` is the last list of plugins that is known to work.
+//!
+//! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to start.
 
 use kctl_agent_core::boot_plan;
 use kctl_agent_core::gateway::KongObservation;
@@ -175,11 +178,13 @@ fn choose_plugins(
 ) -> Result<WantedPlugins, Obstacle> {
     let conf_plugins = match (&observed.conf_plugins, &observed.trouble) {
         (Some(names), _) => names.clone(),
-        (None, Some(trouble)) => return Err(trouble.clone().into()),
+        (None, Some(read_failure)) => return Err(read_failure.clone().into()),
         (None, None) => Vec::new(),
     };
     let plan = match (spec, options.next_step) {
+        // On a host, this process exits, and systemd starts Kong with the existing kong.conf.
         (Some(spec), NextStep::Exits) => boot_plan::plan(spec, record, &conf_plugins),
+        // A container's kong.conf is new, so it does not tell which plugins are kctl's.
         (Some(spec), NextStep::StartsKong) => boot_plan::for_container(spec, record),
         (None, _) => {
             let releases = options.fallback.as_ref().map(|fallback| &fallback.releases);
@@ -231,7 +236,7 @@ fn record_next_start(
     });
 }
 
-/// Builds [`BootOutcome::sentence`].
+/// Tells the user which releases Kong will start with, and what has decided that.
 fn describe_outcome(
     wanted: &WantedPlugins,
     no_spec_reason: Option<&NoSpecReason>,

@@ -54,27 +54,18 @@ impl Directory {
 
     /// Finds the directory of a running `kctl node-agent run`, from the container's `variables`.
     pub fn find_in_use(variables: &Variables) -> Option<Self> {
-        let configured_dir = configured_root(variables);
-        // `BASH_ENV` may name the start script that `copy-to` has put beside its executable.
-        let hook_dir = variables
-            .get(install::BASH_ENV)
-            .and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
-        let temporary =
-            Some(temporary_root()).filter(|root| is_owned_by_this_user(root).unwrap_or_default());
-        let mut candidates = [
-            configured_dir,
+        let candidates = [
+            configured_root(variables),
             install::own_directory(),
-            hook_dir,
-            temporary,
-        ]
-        .into_iter()
-        .flatten()
-        .map(Self);
-        // The directory is in use if another process holds its lock.
-        candidates.find(|directory| {
-            directory.agent_config().is_file()
-                && DirectoryLock::acquire(&[&directory.run_dir()]).is_err()
-        })
+            find_start_script_dir(variables),
+            find_own_temporary_root(),
+        ];
+        candidates.into_iter().flatten().map(Self).find(Self::is_in_use)
+    }
+
+    /// Whether a `run` has written its files here, and still holds the lock.
+    fn is_in_use(&self) -> bool {
+        self.agent_config().is_file() && DirectoryLock::acquire(&[&self.run_dir()]).is_err()
     }
 
     /// Creates the directory and keeps every other `run` out of it.
@@ -129,6 +120,18 @@ fn configured_root(variables: &Variables) -> Option<PathBuf> {
         .get("KCTL_DIR")
         .filter(|dir| !dir.is_empty())
         .map(PathBuf::from)
+}
+
+/// `BASH_ENV` may name the start script that `copy-to` has put beside its executable.
+fn find_start_script_dir(variables: &Variables) -> Option<PathBuf> {
+    let script = variables.get(install::BASH_ENV)?;
+    Path::new(script).parent().map(Path::to_path_buf)
+}
+
+fn find_own_temporary_root() -> Option<PathBuf> {
+    let root = temporary_root();
+    let is_own = is_owned_by_this_user(&root).unwrap_or(false);
+    is_own.then_some(root)
 }
 
 fn temporary_root() -> PathBuf {

@@ -1,5 +1,6 @@
-//! `--as` for a patched copy of one of Kong's own plugins. Kong keeps the original, so the instance
-//! uses the original's tables and API routes, and the modules that the copy lacks.
+//! Renames a patched copy of a plugin that Kong bundles, when the user installs it with `--as NAME`.
+//! Kong keeps the original. So the copy uses the original's tables and API routes, and its modules
+//! where the copy has none.
 //!
 //! A *singleton* is a module that may exist only once in a Kong, such as `daos` or `api`.
 
@@ -70,8 +71,8 @@ fn forward_missing_modules(package: &Package, original: &PluginName) -> Result<P
     );
 
     for module in required.iter().filter(is_missing) {
-        // Kong's module would require Kong's own helpers, and so bypass a patched one. Stubs are
-        // therefore safe only if the copy has no Lua besides its handler and schema.
+        // If the copy has its own `utils.lua`, the original's modules would still load the original
+        // `utils`. So stubs are safe only if the copy has no Lua besides its handler and schema.
         if let Some(helper) = find_helper(package) {
             return Err(unsupported(
                 format!("it lacks the module {module}, and Kong's would not use its {helper}"),

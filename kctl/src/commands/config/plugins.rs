@@ -8,7 +8,8 @@
 //! ```
 //!
 //! For each of these *entries*, [`supply`] decides where its release comes from. Sources are then
-//! fetched and packed in batches. Each package that differs from the installed one is an install.
+//! fetched and packed in batches. A *batch* is one request for several sources, so that they can
+//! share libraries. Each package that differs from the installed one is an install.
 
 mod matching;
 mod sources;
@@ -88,7 +89,8 @@ impl PluginChanges {
         })
     }
 
-    /// Packs the sources and lints the changed plugins. Also fills in [`Files::unlisted`].
+    /// Packs the sources and lints the changed plugins. Also records in `files` which installed
+    /// plugins they do not list.
     ///
     /// # Errors
     /// Those of packing and of the linter; `CONFIG_PLUGIN_VERSION`, `PLUGIN_TWICE`.
@@ -147,6 +149,7 @@ impl PluginChanges {
         let mut candidates = Vec::new();
         for entry in deduplicate(entries)? {
             let current = find_installed(&self.installed, &entry.name).cloned();
+            // If the plugin is installed, list it under the name that the group uses for it.
             let name = current.as_ref().map_or(&entry.name, |plugin| &plugin.name);
             self.listed.insert(name.clone());
             match locate_release(ctx, entry, current.as_ref(), rocks).await? {
@@ -164,8 +167,10 @@ impl PluginChanges {
                         rocks.clone().options(),
                     )?;
                     batch.add(entry, reference, current_package.as_ref());
-                    // An upgrade must come from the server on which its rock was found.
-                    if current.is_some()
+                    // For an entry without a source, a rock was looked up by name. An upgrade must
+                    // come from the server on which that rock was found.
+                    let is_upgrade = current.is_some();
+                    if is_upgrade
                         && let Some(origin) = found_rock
                     {
                         batch.request.add_origin(origin);
@@ -203,6 +208,7 @@ impl PluginChanges {
             may_ask: false,
         };
         let mut changed = Vec::new();
+        // This command has no option that is limited to one plugin, such as `--name`.
         let single_plugin_option = None;
         let plugins = resolve(batch.request, &destination, single_plugin_option).await?;
         for mut plugin in plugins {
@@ -315,10 +321,10 @@ async fn download_current(ctx: &CommandContext, current: Option<&PluginView>) ->
 
 /// Several files may list a plugin, if they agree.
 fn deduplicate(entries: &[PluginRequirement]) -> Result<Vec<&PluginRequirement>, Fault> {
-    let mut first_by_name: BTreeMap<&str, &PluginRequirement> = BTreeMap::new();
+    let mut latest_by_name: BTreeMap<&str, &PluginRequirement> = BTreeMap::new();
     let mut distinct = Vec::new();
     for entry in entries {
-        let Some(other) = first_by_name.insert(&entry.name, entry) else {
+        let Some(other) = latest_by_name.insert(&entry.name, entry) else {
             distinct.push(entry);
             continue;
         };

@@ -35,7 +35,8 @@ pub(super) struct ServerOutages {
 #[derive(Debug, Default)]
 pub(super) struct FoundServers {
     pub searched_at: Option<Instant>,
-    /// Kong learns priorities only at a reload, which replaces these workers.
+    /// Kong's workers at that time. Kong reads priorities only at a reload, so `priorities` are
+    /// valid for as long as these workers run.
     pub worker_pids: Vec<i32>,
     pub priorities: BTreeMap<PluginName, Priority>,
     pub servers: BTreeMap<PluginName, FoundServer>,
@@ -56,7 +57,7 @@ impl RuntimeState {
         &self.database_outage
     }
 
-    /// See [`UpgradeWatch::explain`].
+    /// Rewords `failure` if its cause is that another version of Kong was installed meanwhile.
     pub(crate) fn explain_by_upgrade(&self, failure: Failure) -> Failure {
         self.upgrade.lock().explain(failure)
     }

@@ -119,38 +119,52 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
 /// Keys that Kong does not know.
 fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     // `ignored_lines` has reported these already.
-    let reported_lines: Vec<usize> = conf
-        .text
-        .iter()
-        .flat_map(KongConf::ignored_settings)
-        .flat_map(|ignored| ignored.lines)
-        .collect();
+    let reported_lines = list_malformed_lines(conf);
     let lines = conf
         .lines
         .iter()
         .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
-    let Some(known_keys) = facts.rendered().map(|rendered| &rendered.known) else {
-        // Kong's keys are known only from a successful `kong prepare`. Without it, report only keys
-        // that are one typo away from the key of the plugin list.
-        let similar_lines = lines.filter(|line| distance(&line.key, facts.plugins_key()) == 1);
-        return similar_lines
-            .map(|line| report_unknown_key(facts, conf, line, Some(facts.plugins_key().into())))
-            .collect();
-    };
-
+    // Kong's keys are known only from a successful `kong prepare`.
+    let known_keys = facts.rendered().map(|rendered| &rendered.known);
     lines
-        .filter(|line| !line.key.is_empty() && !line.value.is_empty())
-        .filter(|line| !is_accepted_by_kong(&line.key, known_keys))
-        .map(|line| {
-            report_unknown_key(
-                facts,
-                conf,
-                line,
-                guess_intended_key(facts, &line.key, known_keys),
-            )
+        .filter_map(|line| match known_keys {
+            Some(known_keys) => check_key_is_known(facts, conf, line, known_keys),
+            None => check_misspelt_plugins_key(facts, conf, line),
         })
         .collect()
+}
+
+/// The numbers of the lines that look like settings, but that Kong does not read as such.
+fn list_malformed_lines(conf: &Conf) -> Vec<usize> {
+    conf.text
+        .iter()
+        .flat_map(KongConf::ignored_settings)
+        .flat_map(|ignored| ignored.lines)
+        .collect()
+}
+
+fn check_key_is_known(
+    facts: &Facts,
+    conf: &Conf,
+    line: &Line,
+    known_keys: &BTreeSet<String>,
+) -> Option<Finding> {
+    let sets_nothing = line.key.is_empty() || line.value.is_empty();
+    if sets_nothing || is_accepted_by_kong(&line.key, known_keys) {
+        return None;
+    }
+    let intended_key = guess_intended_key(facts, &line.key, known_keys);
+    Some(report_unknown_key(facts, conf, line, intended_key))
+}
+
+/// Reports a key that is one typo away from the key of the plugin list.
+fn check_misspelt_plugins_key(facts: &Facts, conf: &Conf, line: &Line) -> Option<Finding> {
+    let plugins_key = facts.plugins_key();
+    if distance(&line.key, plugins_key) != 1 {
+        return None;
+    }
+    Some(report_unknown_key(facts, conf, line, Some(plugins_key.into())))
 }
 
 /// The known key that is closest to `written`, if the two differ only by typos.

@@ -40,19 +40,26 @@ pub fn find_worker_user(
     facts: &Facts,
     env: Option<&KongEnv>,
 ) -> WorkerUser {
+    if let Some(rights) = tree.and_then(ProcessTree::workers_rights) {
+        return to_worker_user(rights);
+    }
+    // No worker runs, so predict their user from the settings.
     let user_setting = ["nginx_main_user", "nginx_user"]
         .into_iter()
-        .find_map(|key| {
-            let in_conf = facts.conf()?.values.get(key).cloned();
-            in_conf.or_else(|| env?.get(key).map(str::to_owned))
-        });
-    with_groups(
-        tree.and_then(ProcessTree::workers_rights)
-            .unwrap_or_else(|| identity.worker_rights(user_setting.as_deref())),
-    )
+        .find_map(|key| read_setting(facts, env, key));
+    to_worker_user(identity.worker_rights(user_setting.as_deref()))
 }
 
-fn with_groups(rights: Rights) -> WorkerUser {
+/// The value in kong.conf, or else the prepared one. `None` if kong.conf could not be read.
+fn read_setting(facts: &Facts, prepared: Option<&KongEnv>, key: &str) -> Option<String> {
+    match facts.conf()?.values.get(key) {
+        Some(value) => Some(value.clone()),
+        None => prepared?.get(key).map(str::to_owned),
+    }
+}
+
+/// Returns the user's id, and the ids of all its groups.
+fn to_worker_user(rights: Rights) -> WorkerUser {
     (
         rights.user,
         rights.groups.into_iter().chain([rights.group]).collect(),
@@ -61,11 +68,12 @@ fn with_groups(rights: Rights) -> WorkerUser {
 
 /// Whether the user has the `needed` permission.
 pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
-    let identity = Rights::of_account(&user.to_string()).map_or((user, Vec::new()), with_groups);
+    let without_groups = (user, Vec::new());
+    let identity = Rights::of_account(&user.to_string()).map_or(without_groups, to_worker_user);
     fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
-/// Fills in the facts about files.
+/// Fills in the facts about files. `bin` is Kong's executable, and `reader` the workers' user.
 pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
@@ -203,6 +211,7 @@ fn is_in_kongs_own_tree(handler: &Path) -> bool {
 /// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the
 /// path.
 fn default_lua_path(bin: &Path) -> String {
+    // For `/usr/local/bin/kong`, the root is `/usr/local`.
     let root = fs::canonicalize(bin)
         .ok()
         .and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
@@ -408,6 +417,7 @@ pub fn real_path(path: &Path) -> PathBuf {
 /// `store/NAME/DIGEST/kong/plugins/NAME`.
 fn check_digest(directory: &Path, name: &str) -> Option<String> {
     let real = fs::canonicalize(directory).ok()?;
+    // Going up past `kong/plugins/NAME` leads to `store/NAME/DIGEST`.
     let release = real.ancestors().nth(3)?;
     let hex = release.file_name()?.to_str()?;
     let releases_dir = release.parent()?;

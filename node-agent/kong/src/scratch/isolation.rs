@@ -36,10 +36,11 @@ const LMDB_DIRECTIVES: [(&str, &str); 2] = [
     ("lmdb_map_size", "128m"),
 ];
 
-/// The user's own files in `prefix` that its nginx configuration names by a relative path. nginx
-/// looks for them in a scratch prefix too.
+/// The user's own files in `prefix` that its nginx configuration names by a relative path. The
+/// scratch prefix needs them too, because nginx resolves such a path from its own prefix.
 pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
     let mut user_files = Vec::new();
+    // Each file with its depth of includes, beginning with nginx.conf.
     let mut to_visit = vec![(prefix.join(MAIN), 0)];
     while let Some((file, depth)) = to_visit.pop() {
         for directive in nginx_conf::parse(&read(&file)) {
@@ -123,15 +124,16 @@ fn has_shared_dict(directives: &[Directive], name: &str) -> bool {
     })
 }
 
-/// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port,
-/// file or peer of the running one.
+/// Whether [`isolate`] is needed for the setting `nginx_<block>_<directive> = value`: it could make
+/// a scratch Kong use a port, file or peer of the running one.
 pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
-    let Some((_, name)) = key
+    let Some((_block, name)) = key
         .strip_prefix("nginx_")
         .and_then(|rest| rest.split_once('_'))
     else {
         return false;
     };
+    // A value can add further directives, as in `a 1m; access_log /log`.
     nginx_conf::parse(&format!("{name} {value};"))
         .iter()
         .any(|directive| names_external_resource(&directive.name))

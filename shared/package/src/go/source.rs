@@ -1,7 +1,8 @@
 //! Reads the executables, directories and archives from which a plugin in Go is packed.
 //!
 //! A file is *relevant* if it is compiled or one of kctl's own, such as kctl.toml. Those are read at
-//! once. The *others* are only listed, and [`super::data`] chooses among them.
+//! once. The *others* are only listed, and [`super::data`] later picks the plugin's data files
+//! among them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,7 +20,7 @@ use crate::format::HEAD_LEN;
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
 use crate::path;
 use crate::path::is_kctl_file;
-use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release};
+use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release as is_relevant};
 
 /// The name of a command-line flag that every executable of go-pdk contains. Programs in a
 /// directory that lack these bytes are ignored, and so never run.
@@ -81,16 +82,16 @@ impl GoFiles {
         for source in other_builds.iter().map(PathBuf::as_path).chain([path]) {
             let one = Self::read_one(source)?;
             let folder = source.to_string_lossy().replace('/', "_");
-            let below = |file: String| format!("{folder}/{file}");
+            let with_prefix = |file: String| format!("{folder}/{file}");
             all.files.extend(
                 one.files
                     .into_iter()
-                    .map(|(file, bytes)| (below(file), bytes)),
+                    .map(|(file, bytes)| (with_prefix(file), bytes)),
             );
             all.others.extend(
                 one.others
                     .into_iter()
-                    .map(|(file, content)| (below(file), content)),
+                    .map(|(file, content)| (with_prefix(file), content)),
             );
         }
         Ok(all)
@@ -142,7 +143,9 @@ impl GoFiles {
                 self.others
                     .insert(format!("{prefix}{name}"), OtherFile::Excluded);
             }
-            if name.starts_with('.') || name == "vendor" || self.entry_count > MAX_ENTRIES {
+            // `vendor` has the sources of Go's dependencies.
+            let is_ignored = name.starts_with('.') || name == "vendor";
+            if is_ignored || self.entry_count > MAX_ENTRIES {
                 continue;
             }
 
@@ -201,20 +204,26 @@ impl GoFiles {
             return;
         }
         for (path, node) in tree.nodes {
-            let other = match node {
-                _ if path::file_name(&path) == DOTENV => OtherFile::Excluded,
-                _ if path::is_hidden(&path) => continue,
-                Node::File(Body::Kept(bytes)) if may_be_of_go_release(&path, &bytes) => {
-                    self.add_relevant(path, bytes);
-                    continue;
-                }
-                Node::File(Body::Kept(bytes)) => OtherFile::InArchive(bytes),
-                Node::File(Body::OverLimit(size)) => OtherFile::TooLarge(size),
-                Node::Link => OtherFile::Link,
-                Node::Directory | Node::File(Body::Irrelevant) => continue,
-            };
-            self.others.insert(path, other);
+            if path::file_name(&path) == DOTENV {
+                self.others.insert(path, OtherFile::Excluded);
+            } else if !path::is_hidden(&path) {
+                self.add_archive_entry(path, node);
+            }
         }
+    }
+
+    fn add_archive_entry(&mut self, path: String, node: Node) {
+        let other = match node {
+            Node::File(Body::Kept(bytes)) if is_relevant(&path, &bytes) => {
+                self.add_relevant(path, bytes);
+                return;
+            }
+            Node::File(Body::Kept(bytes)) => OtherFile::InArchive(bytes),
+            Node::File(Body::OverLimit(size)) => OtherFile::TooLarge(size),
+            Node::Link => OtherFile::Link,
+            Node::Directory | Node::File(Body::Irrelevant) => return,
+        };
+        self.others.insert(path, other);
     }
 
     /// Keeps kctl's own files and the executables of go-pdk. Other compiled files are only noted.
@@ -248,7 +257,7 @@ fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fau
         .take(HEAD_LEN as u64)
         .read_to_end(&mut bytes)
         .map_err(to_fault)?;
-    if !may_be_of_go_release(path, &bytes) {
+    if !is_relevant(path, &bytes) {
         return Ok(None);
     }
 

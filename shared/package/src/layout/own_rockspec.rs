@@ -12,8 +12,9 @@ use super::search::{self, is_at_or_above, parent};
 use crate::error::{packing_error, quote_name};
 use crate::rockspec::{Rockspec, RockspecFile};
 
-/// Finds the rockspec of a plugin whose handler no rockspec lists. Skips rockspecs that list only
-/// other modules: they belong to a library or another plugin.
+/// Guesses a plugin's rockspec when none lists its handler. Skips rockspecs that list only other
+/// modules: they belong to a library or another plugin. Among equals, it takes the one nearest to
+/// the root, and then the newest.
 ///
 /// # Errors
 /// The error of an unreadable rockspec that may be the plugin's.
@@ -48,10 +49,19 @@ pub(super) fn find_rockspec<'r>(
         .filter(|file| is_at_or_above(&file.dir, base_dir))
         .find_map(|file| file.parsed.as_ref().err());
     match first_error {
-        // `ROCKSPEC_UNREAD` only means that this process has no Lua.
-        Some(error) if error.code != Code::ROCKSPEC_UNREAD => Err(error.clone()),
+        Some(error) if is_rockspec_at_fault(error) => Err(error.clone()),
         _ => Ok(None),
     }
+}
+
+/// `ROCKSPEC_UNREAD` only means that this process has no Lua interpreter to evaluate the file.
+fn is_rockspec_at_fault(error: &Fault) -> bool {
+    error.code != Code::ROCKSPEC_UNREAD
+}
+
+/// Whether nothing tells which plugin the rockspec is for: it is unreadable, or lists no modules.
+fn may_be_for_any_plugin(file: &RockspecFile) -> bool {
+    file.spec().is_none_or(Rockspec::lists_no_modules)
 }
 
 /// Finds the plugin's version in its own `rockspec`, or else in the only one that may be its own.
@@ -70,14 +80,11 @@ pub(super) fn find_version(
         });
     }
 
-    // A rockspec that is unreadable or lists nothing may still be the plugin's. Old rockspecs often
-    // stay beside the current one, so the version is certain only if there is a single one.
+    // Old rockspecs often stay beside the current one, so the version is certain only if there is a
+    // single candidate.
     let possible_specs: Vec<_> = rockspecs
         .iter()
-        .filter(|file| {
-            is_at_or_above(&file.dir, base_dir)
-                && file.spec().is_none_or(Rockspec::lists_no_modules)
-        })
+        .filter(|file| is_at_or_above(&file.dir, base_dir) && may_be_for_any_plugin(file))
         .collect();
     let [only] = possible_specs[..] else {
         return None;
@@ -93,8 +100,8 @@ pub(super) fn find_version(
 pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
     rockspecs.iter().find_map(|file| match &file.parsed {
         Ok(spec) => spec.refusal.clone(),
-        Err(error) if error.code == Code::ROCKSPEC_UNREAD => None,
-        Err(error) => Some(error.clone()),
+        Err(error) if is_rockspec_at_fault(error) => Some(error.clone()),
+        Err(_) => None,
     })
 }
 

@@ -1,7 +1,10 @@
-//! Converts probes and traffic reports to protobuf and back.
+//! Converts probes (test requests that a user gives) and traffic reports to protobuf and back.
 //!
 //! In `message!`, the first list has the fields that struct and message share. `to_wire` fills the
-//! message's other fields, and `from_wire` the struct's. See [`super::wire`].
+//! message's other fields, and `from_wire` the struct's.
+//!
+//! A map travels as a list of messages. `entry!` names the field of such a message that is the key,
+//! and then the field that is the value. With `..`, all other fields together are the value.
 
 use super::bad_message;
 use super::wire::{Entry, Wire, entry, message};

@@ -8,6 +8,8 @@
 //!
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
+//!
+//! The *feature level* is the version of behaviour that all members support.
 
 mod event;
 
@@ -156,8 +158,8 @@ pub enum Command {
         #[serde(default)]
         saved: Option<Digest>,
     },
-    /// Ends the attach step: all recorded entities exist again, except those that Kong refused (id
-    /// to Kong's message).
+    /// Ends the step that re-creates deleted entities. All of them exist again, except those in
+    /// `refused`, which has Kong's error for each id.
     ConcludeAttach {
         operation: OperationId,
         from: usize,
@@ -209,8 +211,8 @@ pub enum Command {
         group: GroupName,
         plugin: PluginName,
         node: NodeId,
-        /// The grant that an ephemeral node answered. Another node of its name may have the same
-        /// leftover.
+        /// Set for an ephemeral node, such as a container. It tells the reporting node from a later
+        /// one of the same name, which may still have the plugin.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         answer: Option<Grant>,
     },
@@ -222,7 +224,7 @@ pub enum Command {
     },
     /// A person removes a member permanently.
     DismissMember { id: u64, reason: String },
-    /// A person allows a node to move here from a cluster of another epoch.
+    /// A person allows a node to move here from another cluster, which `epoch` identifies.
     ApproveNode {
         node: NodeId,
         epoch: u64,
@@ -235,7 +237,7 @@ pub enum Command {
         change: NodeChange,
         reason: String,
     },
-    /// An ephemeral node comes or goes.
+    /// An ephemeral node, such as a container, comes or goes.
     ChangeEphemeral {
         node: NodeId,
         change: EphemeralChange,

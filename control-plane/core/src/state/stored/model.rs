@@ -80,7 +80,7 @@ pub struct ClusterState {
     pub gone: BTreeMap<NodeId, NodeTombstone>,
     #[serde(default)]
     pub access: Access,
-    /// The version of behaviour that all members support; see [`Self::level`].
+    /// The version of behaviour that all members support.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub feature_level: Level,
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
@@ -136,8 +136,8 @@ impl Default for ClusterState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     pub plugins: BTreeMap<PluginName, Plugin>,
-    /// Plugins that were removed from the group, but not from these nodes: they were excused or
-    /// leaving. The grant is the one under which a node removes the plugin once it can.
+    /// Plugins that were removed from the group, but not from these nodes: the removal went on
+    /// without them. Each has the grant under which it removes the plugin once it can.
     #[serde(default)]
     pub leftovers: BTreeMap<PluginName, BTreeMap<NodeId, Grant>>,
     /// Revisions of plugins, oldest first; removed plugins are included.
@@ -164,7 +164,7 @@ pub struct Group {
 }
 
 /// A plugin in a group: the release that nodes have while no operation runs, and the operation that
-/// holds it.
+/// has locked it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plugin {
     /// The release that target nodes have enabled while no operation runs; `None` during the first
@@ -224,6 +224,7 @@ impl ClusterState {
         self.nodes.get(node).is_some_and(Node::is_staying)
     }
 
+    /// Whether the node comes and goes without a person, as a container does.
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
         self.nodes
             .get(node)
@@ -299,13 +300,14 @@ impl ClusterState {
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
-        // If all nodes were ephemeral and have gone, assume that they had a datastore.
+        // `churn` tracks the ephemeral nodes of an operation. If all nodes were such, and have gone,
+        // assume that they had a datastore.
         let had_ephemeral_nodes = operation.churn.is_some();
         let have_all_gone = had_ephemeral_nodes && nodes().next().is_none();
         !operation.entities.is_empty() && (has_datastore || have_all_gone)
     }
 
-    /// The running operation that holds `plugin` in `group`.
+    /// The running operation that has locked `plugin` in `group`.
     pub fn operation_on(&self, group: &GroupName, plugin: &PluginName) -> Option<&Operation> {
         self.running_operation(self.plugin(group, plugin)?)
     }

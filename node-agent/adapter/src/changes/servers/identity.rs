@@ -2,6 +2,9 @@
 //!
 //! They are the same as if Kong's workers started it. While Kong is down, they follow from the
 //! settings of its next start.
+//!
+//! Kong's `identity()` has the user and variables of its master. Its `source` says whether they were
+//! read from a running master, inferred, or only guessed.
 
 use kctl_kong::conf::inheritance::belongs_to_process;
 use kctl_kong::conf::nginx_conf::includes;
@@ -24,7 +27,7 @@ impl Kong {
         self.read_prepared().ok()?.get(key).map(str::to_owned)
     }
 
-    /// What a visible variable or kong.conf sets for Kong's next start.
+    /// The setting for Kong's next start: from a `KONG_…` variable, or else from kong.conf.
     fn next_start_setting(&self, key: &str) -> Option<String> {
         let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
         variable
@@ -35,14 +38,16 @@ impl Kong {
     /// The user that `server` should run as: normally that of the workers. A running server keeps
     /// its user while the workers can reach its socket, because a restart harms requests.
     pub(super) fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
-        match (tree.and_then(workers_user), server.user()) {
-            (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
-            (Some(workers), _) => workers,
-            (None, former) => self.next_workers_user(former),
+        let Some(workers) = tree.and_then(workers_user) else {
+            return self.next_workers_user(server.user());
+        };
+        match server.user() {
+            Some(current) if workers.can_reach(&current) && server.is_running() => current,
+            _ => workers,
         }
     }
 
-    /// The user that nginx will give the workers. `former` is their previous user.
+    /// Predicts the user of the workers while none runs. `former` is the server's previous user.
     fn next_workers_user(&self, former: Option<User>) -> User {
         let identity = self.identity();
         let directive = self
@@ -105,8 +110,8 @@ impl Kong {
         let mut variables = Variables::from_iter(resolve_env("TZ", visible));
         variables
             .extend(directives.filter_map(|directive| resolve_env(directive.first(), visible)));
-        // Drop the variables that are meant only for Kong's own processes or for kctl. `PATH`
-        // counts as one, but every server gets a `PATH`, and `env PATH` replaces the default.
+        // Drop the variables that are meant only for Kong's own processes or for kctl. Keep `PATH`,
+        // so that `env PATH` can replace the default that every server gets.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
         variables.extend(
             self.config

@@ -2,7 +2,7 @@
 //!
 //! A watch counts requests and errors from the moment when Kong was proven to run a new release. It
 //! also has the result of the release's *probes*: test requests that the agent sends itself. The
-//! leader asks for a watch in the spec, and judges the release by it.
+//! leader asks for a watch in the *spec*, the node's desired state, and judges the release by it.
 //!
 //! A watch belongs to one *grant*, the permission to change the plugin. A new grant gets a new one.
 //!
@@ -45,7 +45,9 @@ impl ActiveWatch {
     /// The watch as the leader gets it. `is_busy` tells whether the node has traffic now.
     pub fn report(&self, is_busy: bool, now: Timestamp) -> Watch {
         let watched_ms = if is_busy || self.expects_traffic {
-            Some(now.0.abs_diff(self.started_at.0).min(WATCH_MS))
+            // With `abs_diff`, a clock that was set back does not leave the watch at zero.
+            let elapsed_ms = now.0.abs_diff(self.started_at.0);
+            Some(elapsed_ms.min(WATCH_MS))
         } else {
             // This tells the leader that the node is idle.
             None
@@ -245,12 +247,15 @@ mod tests {
         let watch = recorder.start_watch(&plugin, Grant::default(), now);
         recorder.watches.insert(plugin, watch);
 
+        let quick = Pace::Changed;
+        let slower = Pace::Compared;
         recorder.count_watched_requests(1_000);
-        assert_eq!(recorder.pace_for_logs(now), Pace::Changed);
+        assert_eq!(recorder.pace_for_logs(now), quick);
         recorder.count_watched_requests(10_000);
-        assert_eq!(recorder.pace_for_logs(now), Pace::Compared);
-        assert_eq!(recorder.pace(now), Pace::Changed);
+        assert_eq!(recorder.pace_for_logs(now), slower);
+        // Only the reading of logs slows down.
+        assert_eq!(recorder.pace(now), quick);
         recorder.announce_reload(&BTreeMap::new(), None, now);
-        assert_eq!(recorder.pace_for_logs(now), Pace::Changed);
+        assert_eq!(recorder.pace_for_logs(now), quick);
     }
 }

@@ -120,7 +120,9 @@ async fn lead(
 enum Round {
     NothingToDo,
     /// The commands are in the log, whether the state machine has accepted them or not.
-    Committed { rejected_in_a_row: u32 },
+    Committed {
+        rejected_in_a_row: u32,
+    },
 }
 
 /// Commits the commands of one round, if it has any, and waits until the next round may begin.

@@ -98,7 +98,10 @@ impl LoopState {
 
 /// The main loop, with its connections to Kong, the disk and the agent's other tasks.
 /// [`crate::entry`] builds it; tests pass simulated connections.
-#[expect(missing_debug_implementations, reason = "the trait objects lack `Debug`")]
+#[expect(
+    missing_debug_implementations,
+    reason = "the trait objects lack `Debug`"
+)]
 pub struct Agent {
     pub gateway: Arc<dyn Gateway>,
     pub artifacts: Arc<dyn ArtifactSource>,

@@ -98,7 +98,11 @@ impl Hooks {
     }
 
     /// The error says why the command did not run to its end.
-    async fn run_with_timeout(&self, mut command: Command, program: &str) -> Result<Output, String> {
+    async fn run_with_timeout(
+        &self,
+        mut command: Command,
+        program: &str,
+    ) -> Result<Output, String> {
         let child = command
             .spawn()
             .map_err(|e| format!("cannot run {program}: {e}"))?;

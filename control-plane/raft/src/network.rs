@@ -279,7 +279,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                     Err(peer_unreachable(status))
                 }
-                Ok(answers) => Ok(answers.map(|answer| answer.map_err(peer_unreachable)).boxed()),
+                Ok(answers) => Ok(answers
+                    .map(|answer| answer.map_err(peer_unreachable))
+                    .boxed()),
             }
         })
     }

@@ -121,9 +121,9 @@ impl Api {
         signing_request: &[u8],
         hosts: &[String],
     ) -> Result<v1::Certificate, Fault> {
-        let chain = self
-            .authority()?
-            .issue(holder, signing_request, hosts, CERTIFICATE_LIFETIME)?;
+        let chain =
+            self.authority()?
+                .issue(holder, signing_request, hosts, CERTIFICATE_LIFETIME)?;
         let trusted = self.trusted_authorities();
         Ok(v1::Certificate { chain, trusted })
     }
@@ -134,7 +134,10 @@ impl AuthService for Api {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.confirm_leadership().await?;
-        let Privilege::Person { token: (id, _hash), .. } = caller()?.privilege else {
+        let Privilege::Person {
+            token: (id, _hash), ..
+        } = caller()?.privilege
+        else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
@@ -170,7 +173,10 @@ impl AuthService for Api {
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
         self.confirm_leadership().await?;
-        if let Privilege::Person { token: (id, _hash), .. } = caller()?.privilege {
+        if let Privilege::Person {
+            token: (id, _hash), ..
+        } = caller()?.privilege
+        {
             self.change_access(AccessChange::RevokeToken { id }, NO_REASON)
                 .await?;
         }

@@ -156,10 +156,15 @@ impl Api {
             if is_retry {
                 return Err(batch_id_reused(&batch));
             }
-            self.propose_batch(new_operations.clone(), only_plans).await?;
+            self.propose_batch(new_operations.clone(), only_plans)
+                .await?;
         }
 
-        let dry_run_plans = if only_plans { new_operations } else { Vec::new() };
+        let dry_run_plans = if only_plans {
+            new_operations
+        } else {
+            Vec::new()
+        };
         let mut responses = Vec::new();
         for part in parts {
             responses.push(self.build_part_response(part, &dry_run_plans)?);
@@ -198,7 +203,11 @@ impl Api {
         (parts, new_operations)
     }
 
-    async fn propose_batch(&self, operations: Vec<Operation>, only_plans: bool) -> Result<(), Fault> {
+    async fn propose_batch(
+        &self,
+        operations: Vec<Operation>,
+        only_plans: bool,
+    ) -> Result<(), Fault> {
         // A dry run uploads no release. Skip the state machine, which would reject an unknown one.
         if only_plans && !operations.iter().all(|plan| self.is_uploaded(plan)) {
             return Ok(());

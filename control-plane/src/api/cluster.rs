@@ -167,7 +167,9 @@ impl ClusterService for Api {
 fn split_into_messages(part: Result<Bytes, Fault>) -> Vec<Result<v1::Chunk, Status>> {
     match part {
         Ok(bytes) => chunks(&bytes)
-            .map(|data| v1::Chunk { data: data.to_vec() })
+            .map(|data| v1::Chunk {
+                data: data.to_vec(),
+            })
             .map(Ok)
             .collect(),
         Err(fault) => {

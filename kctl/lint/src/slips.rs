@@ -228,7 +228,10 @@ enum MemberVerdict {
     MayBeRight,
     /// A literal table lacks it, such as the fallback in `conf.redis or {}`. The others decide.
     NotInLiteral,
-    Misspelt { rule: Code, message: String },
+    Misspelt {
+        rule: Code,
+        message: String,
+    },
 }
 
 fn judge_member<'a>(

@@ -79,7 +79,12 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
 }
 
 /// Applies `change` to the file and prints the difference. `verb` is the subcommand, for hints.
-fn edit(printer: &Printer, verb: &str, edit_args: &ConfEditArgs, mut change: ConfChange) -> Outcome {
+fn edit(
+    printer: &Printer,
+    verb: &str,
+    edit_args: &ConfEditArgs,
+    mut change: ConfChange,
+) -> Outcome {
     let args = &edit_args.file;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);

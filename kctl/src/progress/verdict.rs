@@ -23,8 +23,12 @@ use crate::output::{group_by_key, note, plain_note};
 ///
 /// The operations of a batch roll back together. Those that add no new error share one line.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
-    let possible_causes = views.iter().filter(|view| !is_caused_by_other_operation(view));
-    let consequences = views.iter().filter(|view| is_caused_by_other_operation(view));
+    let possible_causes = views
+        .iter()
+        .filter(|view| !is_caused_by_other_operation(view));
+    let consequences = views
+        .iter()
+        .filter(|view| is_caused_by_other_operation(view));
 
     let mut printed_failures = Vec::new();
     let mut also_rolled_back = Vec::new();

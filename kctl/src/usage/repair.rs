@@ -99,7 +99,13 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
         .rposition(|arg| arg.split('=').next() == Some(rejected))?;
     if !rejected.starts_with('-') {
         // An unexpected operand may be the value of an option, such as 2 for `--to 2`.
-        return Some(list_variants(command, line, at, &OPERAND_OPTIONS, Some(rejected)));
+        return Some(list_variants(
+            command,
+            line,
+            at,
+            &OPERAND_OPTIONS,
+            Some(rejected),
+        ));
     }
 
     let attached_value = line.rest[at].split_once('=').map(|(_, value)| value);

@@ -76,7 +76,8 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
-        let log_inputs = sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
+        let log_inputs =
+            sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
         if has_crash_of_present_worker(&sample) {

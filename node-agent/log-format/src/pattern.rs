@@ -66,9 +66,7 @@ enum End {
 impl End {
     fn of(syntax: Syntax, separator: &str, escape: Escape, is_last: bool) -> Self {
         let are_values_escaped = escape != Escape::None;
-        if are_values_escaped
-            && let Some(offset) = separator.find(ANCHORS)
-        {
+        if are_values_escaped && let Some(offset) = separator.find(ANCHORS) {
             return Self::BeforeAnchor(offset);
         }
         let is_longest = match separator.bytes().next() {

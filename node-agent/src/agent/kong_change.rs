@@ -101,7 +101,15 @@ impl Agent {
         // never ends, because `select!` would then drop the change halfway.
         let mut newer_specs = Vec::new();
         let give_up_if_reverted = async {
-            if wait_for_revert(&mut self.specs, &mut newer_specs, saved_state, plugins, wanted).await {
+            if wait_for_revert(
+                &mut self.specs,
+                &mut newer_specs,
+                saved_state,
+                plugins,
+                wanted,
+            )
+            .await
+            {
                 wait_for_grace_period(&steps.proof_start).await;
                 self.gateway.give_up_proof();
             }

@@ -232,15 +232,16 @@ async fn register(
     ledger: &mut Ledger,
     status: NodeStatus,
 ) -> SpecLookup {
-    let (certificates, join_failure) = match join_cluster(config, &ledger.record().nonce, wait).await {
-        Ok(certificates) => (Ok(certificates), None),
-        Err(join_failure) => {
-            // Go on without a certificate, because Kong must be able to start without the control
-            // plane.
-            let empty = Certificates::from_material(config.node.clone(), Material::default());
-            (empty, Some(join_failure))
-        }
-    };
+    let (certificates, join_failure) =
+        match join_cluster(config, &ledger.record().nonce, wait).await {
+            Ok(certificates) => (Ok(certificates), None),
+            Err(join_failure) => {
+                // Go on without a certificate, because Kong must be able to start without the control
+                // plane.
+                let empty = Certificates::from_material(config.node.clone(), Material::default());
+                (empty, Some(join_failure))
+            }
+        };
 
     let mut sources = Vec::new();
     let outcome = match certificates {

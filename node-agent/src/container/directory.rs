@@ -60,7 +60,11 @@ impl Directory {
             find_start_script_dir(variables),
             find_own_temporary_root(),
         ];
-        candidates.into_iter().flatten().map(Self).find(Self::is_in_use)
+        candidates
+            .into_iter()
+            .flatten()
+            .map(Self)
+            .find(Self::is_in_use)
     }
 
     /// Whether a `run` has written its files here, and still holds the lock.

@@ -236,9 +236,18 @@ impl Packages {
         let placement = release.placement();
         let plugin_dir = self.staged_dir(plugin, &placement);
         let lua_root = self.staged_root(plugin, &placement);
-        let files_changed =
-            |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", plugin_dir.display()));
-        let hashes = hash_release(&plugin_dir, plugin, &lua_root, &self.extras(plugin, &placement));
+        let files_changed = |why: String| {
+            Failure::new(
+                Code::FILES_CHANGED,
+                format!("{}: {why}", plugin_dir.display()),
+            )
+        };
+        let hashes = hash_release(
+            &plugin_dir,
+            plugin,
+            &lua_root,
+            &self.extras(plugin, &placement),
+        );
         let (digest, files, extras) = hashes.map_err(|e| files_changed(e.to_string()))?;
         if digest != release.digest {
             return Err(files_changed(format!(

@@ -142,7 +142,8 @@ pub fn find_foreign_module(package: &Package, architecture: &str) -> Option<Libr
 /// Like [`find_foreign_module`], but also finds a library for FFI that would fail. A plugin may
 /// choose among several builds of those, so one library for `architecture` is enough.
 pub fn find_foreign_library(package: &Package, architecture: &str) -> Option<Library> {
-    let has_matching_build = list_libraries(package).any(|library| library.built_for == architecture);
+    let has_matching_build =
+        list_libraries(package).any(|library| library.built_for == architecture);
     if has_matching_build {
         find_foreign_module(package, architecture)
     } else {

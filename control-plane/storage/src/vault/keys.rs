@@ -55,7 +55,9 @@ pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
 /// `SEALING_KEY_WRONG`.
 pub fn ensure_has_key(needed: Option<&str>, member: &str, key_ids: &[String]) -> Result<(), Fault> {
     match needed {
-        Some(id) if !key_ids.iter().any(|key_id| key_id == id) => Err(missing_key_error(member, id)),
+        Some(id) if !key_ids.iter().any(|key_id| key_id == id) => {
+            Err(missing_key_error(member, id))
+        }
         _ => Ok(()),
     }
 }

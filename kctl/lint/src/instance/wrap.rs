@@ -42,7 +42,10 @@ pub(super) fn wrap_handler(source: &[u8], changes: &Changes) -> Vec<u8> {
         .unwrap_or_default();
     let source = [source, note.as_bytes()].concat();
     match changes.priority {
-        Some(priority) => add_wrapper(&source, &format!("{BEFORE_PRIORITY}{priority}{AFTER_PRIORITY}")),
+        Some(priority) => add_wrapper(
+            &source,
+            &format!("{BEFORE_PRIORITY}{priority}{AFTER_PRIORITY}"),
+        ),
         None => source,
     }
 }
@@ -53,12 +56,13 @@ pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
         Some((inner, priority)) => (inner, Some(priority)),
         None => (source.to_vec(), None),
     };
-    let (source, original) = match split_off_last_value::<String>(&source, BEFORE_ORIGINAL_NAME, "\n") {
-        Some((rest, name)) if PluginName::parse_original(&name).is_ok() => {
-            (rest.to_vec(), Some(name))
-        }
-        _ => (source, None),
-    };
+    let (source, original) =
+        match split_off_last_value::<String>(&source, BEFORE_ORIGINAL_NAME, "\n") {
+            Some((rest, name)) if PluginName::parse_original(&name).is_ok() => {
+                (rest.to_vec(), Some(name))
+            }
+            _ => (source, None),
+        };
     (source, Changes { original, priority })
 }
 

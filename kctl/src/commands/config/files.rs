@@ -6,7 +6,9 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::to_message;
-use kctl_kong_config::deck::{self, DeckContents, FilePosition, LocatedEntry, PluginRequirement, Source};
+use kctl_kong_config::deck::{
+    self, DeckContents, FilePosition, LocatedEntry, PluginRequirement, Source,
+};
 use kctl_kong_config::scope::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;

@@ -170,9 +170,7 @@ impl PluginChanges {
                     // For an entry without a source, a rock was looked up by name. An upgrade must
                     // come from the server on which that rock was found.
                     let is_upgrade = current.is_some();
-                    if is_upgrade
-                        && let Some(origin) = found_rock
-                    {
+                    if is_upgrade && let Some(origin) = found_rock {
                         batch.request.add_origin(origin);
                     }
                 }

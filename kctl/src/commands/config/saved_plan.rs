@@ -151,7 +151,10 @@ impl SavedPlan {
         }
         plugin_changes.options.request.force_config = saved.force_config;
         plugin_changes.options.lint.no_lint = saved.no_lint;
-        plugin_changes.options.allow_shadow.clone_from(&saved.allow_shadow);
+        plugin_changes
+            .options
+            .allow_shadow
+            .clone_from(&saved.allow_shadow);
         Ok(())
     }
 }
@@ -180,7 +183,11 @@ pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &P
             installed: names
                 .map(|name| (name.clone(), find_installed_digest(plugin_changes, name)))
                 .collect(),
-            installs: plugin_changes.installs.iter().map(SavedRelease::new).collect(),
+            installs: plugin_changes
+                .installs
+                .iter()
+                .map(SavedRelease::new)
+                .collect(),
             removals: plugin_changes.removals.clone(),
             force_config: plugin_changes.options.request.force_config,
             no_lint: plugin_changes.options.lint.no_lint,

@@ -187,7 +187,11 @@ impl Node {
     }
 
     /// Checks the token, and collects what the plan depends on.
-    async fn gather_facts(&self, toml_state: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
+    async fn gather_facts(
+        &self,
+        toml_state: AgentConfig,
+        kong: &Installation,
+    ) -> Outcome<NodeFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
         // A running agent holds the lock of its state file, the ledger.

@@ -38,7 +38,10 @@ pub async fn finish(
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
     describe_many: impl Fn(&[summary::Success<'_>]) -> String,
 ) -> Outcome {
-    let warnings = accepted.operations.iter().flat_map(|answer| &answer.warnings);
+    let warnings = accepted
+        .operations
+        .iter()
+        .flat_map(|answer| &answer.warnings);
     progress::show_warnings(flow.progress, warnings);
     if flow.dry_run {
         return print_plan(ctx, &accepted, plugins, describe_success);

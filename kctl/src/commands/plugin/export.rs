@@ -234,7 +234,15 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
         image_has_libraries,
     )?;
     let lock = None;
-    test_and_write(&ctx.printer, args, &output_dir, &releases, local_kong.as_ref(), lock).await
+    test_and_write(
+        &ctx.printer,
+        args,
+        &output_dir,
+        &releases,
+        local_kong.as_ref(),
+        lock,
+    )
+    .await
 }
 
 async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {

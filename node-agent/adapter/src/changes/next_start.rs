@@ -61,7 +61,10 @@ impl Kong {
         start_environment::check_no_override(&start_variables, wanted)?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.preflight_support == PreflightSupport::None {
-            return Ok(TestedStart::passed(PreflightCheck::Skipped, Environment::new()));
+            return Ok(TestedStart::passed(
+                PreflightCheck::Skipped,
+                Environment::new(),
+            ));
         }
 
         // Plugins in Go run in server processes, which have a test of their own.

@@ -195,8 +195,7 @@ impl Kong {
                 continue;
             };
             let exists_here = server.is_set_up() && server.home().starts_with(&self.config.lua_dir);
-            if exists_here && server.matches_settings(&settings, self.dialect().version)
-            {
+            if exists_here && server.matches_settings(&settings, self.dialect().version) {
                 releases.insert(server.digest);
             }
         }

@@ -187,7 +187,11 @@ impl Handover {
     fn halve_counts_if_due(&mut self, now: Timestamp) {
         if now.0.abs_diff(self.halved_at.0) >= HALF_LIFE_MS {
             self.halved_at = now;
-            for count in self.logged_counts.values_mut().chain(self.scraped_counts.values_mut()) {
+            for count in self
+                .logged_counts
+                .values_mut()
+                .chain(self.scraped_counts.values_mut())
+            {
                 *count /= 2;
             }
         }

@@ -83,11 +83,7 @@ enum Change<'a> {
 }
 
 /// Finds how the spec lets a companion get away from its `present` release.
-fn find_change<'a>(
-    spec: &'a PluginSpec,
-    present: &ReleaseRef,
-    choice: Choice,
-) -> Change<'a> {
+fn find_change<'a>(spec: &'a PluginSpec, present: &ReleaseRef, choice: Choice) -> Change<'a> {
     let Some(enabled) = &spec.enabled else {
         return Change::Disable;
     };

@@ -60,7 +60,10 @@ impl PluginReport<'_> {
             StepWord::Proving => None,
             // Keep showing why earlier tries had to wait. The pauses between tries are short, so
             // users would hardly see the reason otherwise.
-            _ => self.attempts.repeated_wait(self.plugin, self.spec.grant).cloned(),
+            _ => self
+                .attempts
+                .repeated_wait(self.plugin, self.spec.grant)
+                .cloned(),
         };
     }
 

@@ -164,7 +164,12 @@ fn check_misspelt_plugins_key(facts: &Facts, conf: &Conf, line: &Line) -> Option
     if distance(&line.key, plugins_key) != 1 {
         return None;
     }
-    Some(report_unknown_key(facts, conf, line, Some(plugins_key.into())))
+    Some(report_unknown_key(
+        facts,
+        conf,
+        line,
+        Some(plugins_key.into()),
+    ))
 }
 
 /// The known key that is closest to `written`, if the two differ only by typos.

@@ -149,7 +149,13 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
         }
     };
 
-    let mut fix = suggest_fix(facts, &search_path, name, actual_dir, expected_dir.as_deref());
+    let mut fix = suggest_fix(
+        facts,
+        &search_path,
+        name,
+        actual_dir,
+        expected_dir.as_deref(),
+    );
     if name != listed_name {
         fix = format!(
             "replace `{listed_name}` with `{name}` in `{}`; {fix}",
@@ -274,7 +280,10 @@ fn find_lua_root<'a>(plugin_dir: &'a Path, name: &str) -> Option<&'a Path> {
 /// The Lua path with an entry for `root` at its front, unless it has one.
 fn prepend_root(search_path: &str, root: &Path) -> String {
     let entry = format!("{}/?.lua", root.display().to_string().trim_end_matches('/'));
-    let mut entries: Vec<&str> = search_path.split(';').filter(|entry| !entry.is_empty()).collect();
+    let mut entries: Vec<&str> = search_path
+        .split(';')
+        .filter(|entry| !entry.is_empty())
+        .collect();
     if !entries.contains(&entry.as_str()) {
         entries.insert(0, &entry);
     }

@@ -131,10 +131,13 @@ impl NginxFiles {
             .iter()
             .map(|directive| format!("`{}`", describe_directive(directive)))
             .collect();
-        let parts: Vec<String> = [format_list("lose", lost_texts), format_list("add", added_texts)]
-            .into_iter()
-            .flatten()
-            .collect();
+        let parts: Vec<String> = [
+            format_list("lose", lost_texts),
+            format_list("add", added_texts),
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 

@@ -66,7 +66,10 @@ fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
     let mut hosts = Hosts::default();
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
-            hosts.add(test, build_cohort(same_host, Host::Logged, routes_by_cohort));
+            hosts.add(
+                test,
+                build_cohort(same_host, Host::Logged, routes_by_cohort),
+            );
         }
     }
     let all_routes = build_cohort(members, Host::Unknown, routes_by_cohort);

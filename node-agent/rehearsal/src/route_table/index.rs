@@ -142,7 +142,10 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
 }
 
 /// Lists the groups of each keyword. `required` has the texts that each group needs in a path.
-fn group_by_keyword(groups: Vec<Group>, required: &[Literals]) -> BTreeMap<Keyword<'_>, Vec<Group>> {
+fn group_by_keyword(
+    groups: Vec<Group>,
+    required: &[Literals],
+) -> BTreeMap<Keyword<'_>, Vec<Group>> {
     let mut frequencies: BTreeMap<Keyword, usize> = BTreeMap::new();
     for literals in required {
         for keyword in list_inner_keywords(literals).chain([start_keyword(literals)]) {

@@ -168,7 +168,9 @@ impl ConfigWorker {
             .compare(&remaining, set, spec, &refusals_to_skip)
             .await?;
 
-        let outcome = self.write_due_changes(&remaining, &mut diff, report).await?;
+        let outcome = self
+            .write_due_changes(&remaining, &mut diff, report)
+            .await?;
         // Pause after a retry of the earlier refusals, and after a new one.
         if retries_refusals || has_new_refusal(&diff, report) {
             self.refusal_pause.restart();

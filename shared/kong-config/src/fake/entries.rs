@@ -57,17 +57,19 @@ fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
     let identity = (any_scope(schema), id, instance);
 
     (identity, any_record(config.unwrap()), enabled, tags)
-        .prop_map(move |((scope, id, instance), config, enabled, tags)| Entry {
-            name: name.clone(),
-            id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
-            scope,
-            instance_name: instance.map(|number| format!("name-{number}")),
-            config: config.into(),
-            enabled,
-            protocols: None,
-            tags: tags.into_iter().map(str::to_owned).collect(),
-            ordering: None,
-        })
+        .prop_map(
+            move |((scope, id, instance), config, enabled, tags)| Entry {
+                name: name.clone(),
+                id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
+                scope,
+                instance_name: instance.map(|number| format!("name-{number}")),
+                config: config.into(),
+                enabled,
+                protocols: None,
+                tags: tags.into_iter().map(str::to_owned).collect(),
+                ordering: None,
+            },
+        )
         .boxed()
 }
 

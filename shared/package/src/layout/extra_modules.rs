@@ -124,9 +124,7 @@ impl<'t> Source<'t> {
         let mut modules = Candidates::new();
         for (module, tree_path) in list_built_rock(self.tree) {
             let is_module = path::module_stem(&module).is_some();
-            if is_module
-                && let Some(file) = self.file(tree_path)
-            {
+            if is_module && let Some(file) = self.file(tree_path) {
                 modules.insert(module, file);
             }
         }

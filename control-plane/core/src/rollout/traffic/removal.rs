@@ -90,7 +90,9 @@ pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Comman
     // Do not abort if nothing was taken away yet, or if another operation of the same batch can no
     // longer roll back: a batch succeeds or fails as a whole.
     let rollback_steps = runbook::compensate_removal(round.state, operation);
-    if rollback_steps.is_empty() || batch::find_irreversible_sibling(round.state, operation).is_some() {
+    if rollback_steps.is_empty()
+        || batch::find_irreversible_sibling(round.state, operation).is_some()
+    {
         return None;
     }
     let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);

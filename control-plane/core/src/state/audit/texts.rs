@@ -241,7 +241,9 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             format!("step {step}: {}", join_with_commas(failures.keys())),
         ),
         Command::Hold {
-            operation, from: step, ..
+            operation,
+            from: step,
+            ..
         } => AuditDraft::new(
             "operation.hold",
             operation_subject(operation),

@@ -72,7 +72,9 @@ fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> Clust
         .filter(|step| step.kind == StepKind::Disable);
     let nodes = copy_entries(
         &state.nodes,
-        unload_steps.flat_map(|step| step.nodes.keys()).chain([node]),
+        unload_steps
+            .flat_map(|step| step.nodes.keys())
+            .chain([node]),
     );
 
     ClusterState {

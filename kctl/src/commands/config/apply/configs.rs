@@ -60,9 +60,7 @@ enum Review {
     /// With `--yes` and without a saved plan, the user has reviewed nothing.
     Skipped,
     /// The plan has shown them all. `fingerprint` is that of Kong after the installs.
-    StillValid {
-        fingerprint: String,
-    },
+    StillValid { fingerprint: String },
     /// A change is due that the plan has not shown.
     Outdated,
 }

@@ -179,7 +179,11 @@ impl Kong {
 
             if state.must_give_up(&failure) {
                 let latest_errors = baseline.log.poll_of(master);
-                return Err(prefer_logged_cause(failure, state.first_lua_error, &latest_errors));
+                return Err(prefer_logged_cause(
+                    failure,
+                    state.first_lua_error,
+                    &latest_errors,
+                ));
             }
 
             if is_loading {
@@ -187,7 +191,8 @@ impl Kong {
                 state.database_checked_at = Instant::now();
                 tokio::time::sleep(POLL_WHILE_LOADING).await;
             } else {
-                self.check_database_if_due(&mut state.database_checked_at).await?;
+                self.check_database_if_due(&mut state.database_checked_at)
+                    .await?;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

@@ -229,7 +229,10 @@ impl Kong {
         mode: Preflight,
     ) -> PreflightRunner<'a> {
         let stricter_mode = mode.max(self.config.preflight);
-        PreflightRunner::new(self.launcher(cli, environment, directory), stricter_mode.into())
+        PreflightRunner::new(
+            self.launcher(cli, environment, directory),
+            stricter_mode.into(),
+        )
     }
 
     /// What starts scratch Kongs on this node, with its limits.

@@ -61,7 +61,8 @@ impl Line {
             let from = range.start.max(offset_in_joined);
             let to = range.end.min(offset_in_joined + piece.len());
             if from < to {
-                let in_file = piece.start + (from - offset_in_joined)..piece.start + (to - offset_in_joined);
+                let in_file =
+                    piece.start + (from - offset_in_joined)..piece.start + (to - offset_in_joined);
                 match ranges.last_mut() {
                     Some(last) if is_continuation_break(&text[last.end..in_file.start]) => {
                         last.end = in_file.end

@@ -32,9 +32,8 @@ impl PluginReport<'_> {
         }
 
         match self.observed.kong.facts.state {
-            KongState::Down => {
-                reason_of_last_try.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
-            }
+            KongState::Down => reason_of_last_try
+                .or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running"))),
             KongState::Stopped => Some(Failure::new(
                 Code::KONG_STOPPED,
                 "Kong's master process is stopped",

@@ -46,8 +46,14 @@ impl Trials<'_> {
             conf_text: self.file.text.clone(),
         };
         while failures.len() < MAX_LOAD_FAILURES {
-            let outcome =
-                boot_scratch_kong(self.location, self.cli, facts, &input.environment, &input.conf_text).await;
+            let outcome = boot_scratch_kong(
+                self.location,
+                self.cli,
+                facts,
+                &input.environment,
+                &input.conf_text,
+            )
+            .await;
             let failure = match outcome {
                 Ok(checked) => {
                     // The remaining plugins load. A warning means that some checks were skipped.
@@ -123,7 +129,9 @@ fn without_plugin(mut input: TrialInput, name: &str, grammar: Grammar) -> Option
     if !has_single_list {
         return None;
     }
-    input.environment.insert("KONG_PLUGINS".into(), shorter_list);
+    input
+        .environment
+        .insert("KONG_PLUGINS".into(), shorter_list);
     Some(input)
 }
 

@@ -54,7 +54,9 @@ impl Reader<'_> {
     fn add_text(&mut self, text: &str, enclosing_blocks: &[String], depth: usize) {
         for mut directive in parse(text) {
             // An included directive is also inside the blocks around its `include`.
-            directive.context.splice(..0, enclosing_blocks.iter().cloned());
+            directive
+                .context
+                .splice(..0, enclosing_blocks.iter().cloned());
             if directive.name != "include" {
                 self.directives.push(directive);
             } else if depth < MAX_DEPTH && self.files_left > 0 {

@@ -93,8 +93,10 @@ impl Unit {
     }
 
     fn starts(&self, prefix: &Path) -> bool {
-        let is_prefix_option =
-            |pair: &[String]| pair[0] == "-p" && process::is_same_path(Path::new(&pair[1]), prefix);
+        let is_prefix_option = |pair: &[String]| {
+            matches!(pair[0].as_str(), "-p" | "--prefix")
+                && process::is_same_path(Path::new(&pair[1]), prefix)
+        };
         self.is_loaded()
             && self
                 .commands()
@@ -127,7 +129,7 @@ impl Unit {
             let lines = text
                 .lines()
                 .filter(|line| !line.trim_start().starts_with(['#', ';']));
-            variables.extend(lines.flat_map(parse_assignments));
+            variables.extend(lines.filter_map(parse_file_line));
         }
         variables
     }
@@ -203,6 +205,32 @@ fn parse_assignments(text: &str) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Parses a line of an `EnvironmentFile`. Unlike a shell, systemd keeps the spaces and quotes
+/// inside an unquoted value.
+fn parse_file_line(line: &str) -> Option<(String, String)> {
+    let (key, value) = line.split_once('=')?;
+    let value = value.trim();
+    let value = if value.starts_with(['"', '\'']) {
+        shlex::split(value)?.concat()
+    } else {
+        unescape(value)
+    };
+    Some((key.trim().to_owned(), value))
+}
+
+/// Replaces each `\x` with `x`.
+fn unescape(text: &str) -> String {
+    let mut plain = String::new();
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => plain.extend(chars.next()),
+            _ => plain.push(c),
+        }
+    }
+    plain
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
@@ -213,7 +241,7 @@ mod tests {
     #[test]
     fn a_units_variables_and_those_of_its_files_are_read() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=1").unwrap();
+        writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=a, b").unwrap();
         let unit = Unit(format!(
             "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\n\
              EnvironmentFiles={} (ignore_errors=yes)\n",
@@ -222,6 +250,7 @@ mod tests {
         let variables: Variables = unit.variables().into_iter().collect();
         assert_eq!(variables["KONG_PG_PASSWORD"], "two words");
         assert_eq!(variables["KONG_PLUGINS"], "bundled, mine");
+        assert_eq!(variables["OTHER"], "a, b");
         assert_eq!(variables.len(), 4);
     }
 
@@ -250,6 +279,7 @@ mod tests {
         let loaded = unit("loaded", "");
         let prefix = Path::new("/usr/local/kong");
         assert!(loaded.starts(prefix));
+        assert!(Unit(loaded.0.replace(" -p ", " --prefix ")).starts(prefix));
         assert!(!loaded.starts(Path::new("/opt/other")));
         assert!(!unit("not-found", "").starts(prefix));
         assert_eq!(

@@ -191,22 +191,38 @@ pub fn context_table<'a>(document: &'a mut DocumentMut, name: &str) -> &'a mut I
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn store(name: &str, context: &Context) -> Result<PathBuf, Fault> {
-    edit(|document| {
-        document["current"] = value(name);
-        let table = context_table(document, name);
-        table["endpoints"] = value(context.endpoints.iter().collect::<toml_edit::Array>());
-        for (key, text) in [("ca", &context.ca), ("token", &context.token)] {
-            match text {
-                Some(text) => table[key] = value(text),
-                None => {
-                    if let Some(table) = table.as_table_like_mut() {
-                        table.remove(key);
-                    }
+    edit(|document| write_context(document, name, context))
+}
+
+fn write_context(document: &mut DocumentMut, name: &str, context: &Context) {
+    document["current"] = value(name);
+    let table = context_table(document, name);
+    table["endpoints"] = value(context.endpoints.iter().collect::<toml_edit::Array>());
+    for (key, text) in [("ca", &context.ca), ("token", &context.token)] {
+        match text {
+            Some(text) => table[key] = value(text),
+            None => {
+                if let Some(table) = table.as_table_like_mut() {
+                    table.remove(key);
                 }
             }
         }
-        if context.insecure {
-            table["insecure"] = value(true);
-        }
-    })
+    }
+    if context.insecure {
+        table["insecure"] = value(true);
+    } else if let Some(table) = table.as_table_like_mut() {
+        table.remove("insecure");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn storing_a_secure_context_clears_insecure() {
+        let mut document: DocumentMut = "[contexts.a]\ninsecure = true\n".parse().unwrap();
+        write_context(&mut document, "a", &Context::default());
+        assert!(!document.to_string().contains("insecure"));
+    }
 }

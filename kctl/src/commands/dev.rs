@@ -195,7 +195,8 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
         .await
         .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     match temporary {
-        // The user chose the directory.
+        // The user chose the directory. `kctl dev down` deletes the logs that stay there.
+        None if refers_to_logs(&demo_outcome) => {}
         None => plan.clean_up()?,
         Some(temporary) if refers_to_logs(&demo_outcome) => {
             let _kept_path = temporary.keep();

@@ -179,7 +179,7 @@ pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|e| dir_fault(path, &e))
 }
 
-/// Checks the cluster's size, and that its directory has no other cluster.
+/// Checks the cluster's size, Kong's version, and that its directory has no other cluster.
 fn check_request(request: &Request) -> Result<(), Fault> {
     let dir = &request.dir;
     if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
@@ -189,6 +189,7 @@ fn check_request(request: &Request) -> Result<(), Fault> {
         )
         .hint("kctl dev --help"));
     }
+    stand_in_name(request.kong_version.as_deref())?;
     if dir.join("plan.json").exists() {
         return Err(Fault::new(
             Code::DEV_EXISTS,
@@ -413,5 +414,27 @@ impl Plan {
                 .save(&node.agent_dir.join("certificates"))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_kong_version_leaves_the_directory_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let request = Request {
+            dir: dir.path().to_owned(),
+            members: 1,
+            nodes: 1,
+            port: None,
+            restart: false,
+            kong_version: Some("0.14.1".into()),
+            kong: None,
+        };
+        let fault = Plan::make(&request, Path::new("kctl")).unwrap_err();
+        assert_eq!(fault.code, Code::KONG_VERSION_UNKNOWN);
+        assert!(entry_names(dir.path()).unwrap().is_empty());
     }
 }

@@ -148,7 +148,7 @@ pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 /// Empty if there is neither.
 ///
 /// # Errors
-/// `SIGNATURE_INVALID` if it was made for other files.
+/// As [`read_signature`].
 pub fn find_signature(
     given: Option<&Path>,
     source: &Source,
@@ -158,8 +158,7 @@ pub fn find_signature(
         return read_signature(path, package);
     }
     let default_path = default_signature_path(source, package);
-    let is_readable = fs::read_to_string(&default_path).is_ok();
-    if is_readable {
+    if default_path.exists() {
         read_signature(&default_path, package)
     } else {
         Ok(String::new())

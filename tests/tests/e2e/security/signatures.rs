@@ -42,6 +42,10 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
     let unsigned = cluster.install(&other);
     assert_eq!(unsigned.code, exit_code::DENIED);
     unsigned.fails_with("SIGNATURE_MISSING");
+    let unreadable = format!("{}.minisig", other.display());
+    fs::write(&unreadable, b"\xff").unwrap();
+    cluster.install(&other).fails_with("SIGNING_FAILED");
+    fs::remove_file(&unreadable).unwrap();
     sign(&cluster, &other, &unknown_key);
     cluster.install(&other).fails_with("SIGNATURE_KEY_UNKNOWN");
     let wrong_signature = format!("{}.minisig", plugin.display());

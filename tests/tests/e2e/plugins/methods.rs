@@ -236,6 +236,11 @@ fn conflicting_files_and_invalid_methods_change_nothing() {
             exit_code::USAGE,
         ),
         (
+            vec!["--path", path_str(&other), "--nginx", "nginx_http_etag=off"],
+            "METHOD_INVALID",
+            exit_code::USAGE,
+        ),
+        (
             vec!["--method", "path", "--make"],
             "METHOD_INVALID",
             exit_code::USAGE,

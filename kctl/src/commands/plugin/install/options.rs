@@ -93,9 +93,7 @@ impl InstallOptions {
 
 /// Fails if an option changes the plugin's files, although the nodes use their own copies.
 fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallMethod>) -> Outcome {
-    // Unlike `method`, this leaves out the case that `--path` implies the method.
-    let is_path_method_explicit = args.method.method == Some(InstallMethod::Path);
-    if is_path_method_explicit && !args.source.nginx.is_empty() {
+    if method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
         return Err(CliError::usage(
             Code::METHOD_INVALID,
             "--nginx adds a file to the release, \

@@ -169,8 +169,11 @@ impl TryFrom<v1::AuditRecord> for Record {
         };
         // A missing or negative time becomes 0, and `verify` then finds that the hash is wrong.
         let time = record.created_at.unwrap_or_default();
-        let ms = u64::try_from(time.seconds).unwrap_or(0) * 1_000
-            + u64::try_from(time.nanos).unwrap_or(0) / 1_000_000;
+        let seconds = u64::try_from(time.seconds).unwrap_or(0);
+        let nanos = u64::try_from(time.nanos).unwrap_or(0);
+        let ms = seconds
+            .saturating_mul(1_000)
+            .saturating_add(nanos / 1_000_000);
         Ok(Self {
             previous: record.previous.parse().map_err(invalid_hash)?,
             hash: record.hash.parse().map_err(invalid_hash)?,
@@ -256,5 +259,13 @@ mod tests {
             let read: v1::AuditRecord = serde_json::from_str(&json).unwrap();
             assert_eq!(Record::try_from(read).unwrap(), record);
         }
+    }
+
+    #[test]
+    fn a_time_that_overflows_breaks_the_chain() {
+        let mut view = v1::AuditRecord::from(&chain(1)[0]);
+        // In milliseconds, this would wrap around to the original time.
+        view.created_at.as_mut().unwrap().seconds += 1 << 61;
+        assert!(verify(&[Record::try_from(view).unwrap()]).is_err());
     }
 }

@@ -93,12 +93,17 @@ fn check_syntax(text: &str, what: &str, max: usize, extra_chars: &[u8]) -> Resul
     if is_valid {
         return Ok(());
     }
+    let extras: Vec<String> = extra_chars
+        .iter()
+        .map(|&b| format!("`{}`, ", char::from(b)))
+        .collect();
     Err(Fault::new(
         Code::NAME_INVALID,
         format!(
-            "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, \
+            "{} is not a {what}: 1 to {max} ASCII letters, digits, {}`-` and `_`, \
              beginning with a letter or digit",
-            quote(text)
+            quote(text),
+            extras.concat()
         ),
     ))
 }
@@ -299,5 +304,11 @@ mod tests {
         }
         assert!(is_bundled_in("redirect", (3, 9)));
         assert!(!is_bundled_in("redirect", (3, 8)));
+    }
+
+    #[test]
+    fn the_error_lists_the_dot_only_where_it_is_allowed() {
+        assert!(NodeId::parse("").unwrap_err().message.contains("`.`"));
+        assert!(!PluginName::parse("").unwrap_err().message.contains("`.`"));
     }
 }

@@ -106,7 +106,10 @@ fn parse_group_changes(request: &v1::SetGroupRequest) -> Result<Vec<GroupChange>
         None if request.hold.is_empty() => Vec::new(),
         Some(HoldChange::Hold) => vec![GroupChange::Hold],
         Some(HoldChange::Unhold) => vec![GroupChange::Unhold],
-        _ => return Err(unknown_hold(&request.hold)),
+        _ => {
+            let message = format!("{:?} is not one of hold and unhold", request.hold);
+            return Err(invalid_setting(message));
+        }
     };
     changes.extend(parse_windows(request)?);
     if let Some(count) = request.expected_nodes {
@@ -257,5 +260,20 @@ impl GroupService for Api {
             .propose_or_dry_run(commands, request.dry_run, view)
             .await?;
         Ok(Response::new(view_after_change?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_cannot_be_drained() {
+        let request = v1::SetGroupRequest {
+            hold: "drain".into(),
+            ..Default::default()
+        };
+        let fault = parse_group_changes(&request).unwrap_err();
+        assert!(fault.message.ends_with("is not one of hold and unhold"));
     }
 }

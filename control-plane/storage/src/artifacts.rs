@@ -171,6 +171,9 @@ impl Artifacts {
             match peer::fetch(&member.address.raft, &self.dialer, digest, self.spool()).await {
                 Ok(blob) => match self.put(digest, blob).await {
                     Ok(()) => return Ok(()),
+                    Err(fault) if fault.code == Code::ARTIFACT_STORE => {
+                        tracing::warn!(%digest, %fault, "cannot store a fetched artifact")
+                    }
                     Err(fault) => {
                         tracing::warn!(
                             member = id,

@@ -264,11 +264,12 @@ fn has_running_operation(reach: &Reach<'_>) -> bool {
 
 fn operations_tile(view: &StatusView) -> Tile {
     let value = running(view).count().to_string();
-    let is_any_interrupted = running(view)
-        .any(|operation| operation.phase == Phase::RollingBack || operation.phase == Phase::Paused);
-    let (note, (tone, symbol)) = match running(view).next() {
+    let interrupted = running(view).find(|operation| {
+        operation.phase == Phase::RollingBack || operation.phase == Phase::Paused
+    });
+    let (note, (tone, symbol)) = match interrupted.or_else(|| running(view).next()) {
         None => ("none running".into(), IDLE),
-        Some(first) if is_any_interrupted => (operation_title(first), WARN),
+        Some(first) if interrupted.is_some() => (operation_title(first), WARN),
         Some(first) => (operation_title(first), BUSY),
     };
     Tile {
@@ -278,5 +279,30 @@ fn operations_tile(view: &StatusView) -> Tile {
         note,
         tone,
         symbol,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tile_names_the_paused_operation() {
+        let operations =
+            [("a", Phase::Progressing), ("b", Phase::Paused)].map(|(plugin, phase)| {
+                OperationView {
+                    plugins: vec![plugin.into()],
+                    phase: phase.into(),
+                    ..Default::default()
+                }
+            });
+        let view = StatusView {
+            operations: operations.into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            operations_tile(&view).note,
+            operation_title(&view.operations[1])
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! The crate `kctl-doctor` gathers facts, diagnoses them and repairs. With `--fix`, this command
 //! alternates repairs and new diagnoses for a few rounds.
 
+use std::collections::HashSet;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -82,7 +83,8 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         .chain(repairs.dropped_plugin_codes)
         .filter(|code| !remaining_codes.contains(&code))
         .collect();
-    fixed.dedup();
+    let mut seen = HashSet::new();
+    fixed.retain(|code| seen.insert(code.clone()));
     let report = Report {
         status: overall_status(&findings),
         conf: location.conf.clone(),

@@ -61,8 +61,11 @@ fn describe(caller: &CallerView) -> String {
 
 /// Takes the token from the command line, the environment, a prompt or standard input.
 fn read_token(token: Option<String>) -> Outcome<String> {
-    if let Some(token) = token.or(token_from_environment()?) {
+    if let Some(token) = token {
         return Ok(token.trim().to_owned());
+    }
+    if let Some(token) = token_from_environment()? {
+        return Ok(token);
     }
     if std::io::stdin().is_terminal() {
         return Ok(confirmation::ask("Token: ")?);

@@ -50,9 +50,9 @@ pub fn find_worker_user(
     to_worker_user(identity.worker_rights(user_setting.as_deref()))
 }
 
-/// The value in kong.conf, or else the prepared one. `None` if kong.conf could not be read.
+/// The value in kong.conf, or else the prepared one.
 fn read_setting(facts: &Facts, prepared: Option<&KongEnv>, key: &str) -> Option<String> {
-    match facts.conf()?.values.get(key) {
+    match facts.conf().and_then(|conf| conf.values.get(key)) {
         Some(value) => Some(value.clone()),
         None => prepared?.get(key).map(str::to_owned),
     }
@@ -465,5 +465,16 @@ mod tests {
 
         fs::write(slot.join("acme.lua"), "return 1").unwrap();
         assert!(check_digest(&plugin_dir, "x").is_some());
+    }
+
+    #[test]
+    fn without_kong_conf_the_prepared_setting_counts() {
+        let facts = Facts::default();
+        let prefix = tempfile::tempdir().unwrap();
+        let path = prefix.path().join(".kong_env");
+        fs::write(&path, "prefix = /kong\nnginx_user = web\n").unwrap();
+        let env = KongEnv::from_file(&path, &facts.dialect).unwrap();
+        let user = read_setting(&facts, Some(&env), "nginx_user");
+        assert_eq!(user.as_deref(), Some("web"));
     }
 }

@@ -184,9 +184,22 @@ fn user_path(loaded: &LoadedPackage, key: &str) -> String {
 }
 
 fn user_path_of_module(loaded: &LoadedPackage, module: Option<&str>) -> String {
-    match module {
-        Some(module) => user_path(loaded, &format!("{}.lua", module.replace('.', "/"))),
-        None => NO_FILE.to_owned(),
+    let Some(module) = module else {
+        return NO_FILE.to_owned();
+    };
+    let stem = module.replace('.', "/");
+    let file = format!("{stem}.lua");
+    let init_file = format!("{stem}/init.lua");
+    let is_packed = |key: &str| {
+        loaded
+            .package
+            .installed_files()
+            .any(|(path, _)| path == key)
+    };
+    if !is_packed(&file) && is_packed(&init_file) {
+        user_path(loaded, &init_file)
+    } else {
+        user_path(loaded, &file)
     }
 }
 
@@ -202,4 +215,23 @@ fn list_possible_modules(file: &str) -> Vec<(String, String)> {
         .take(MAX_LUA_ROOTS)
         .map(|at| (stem[at..].replace('/', "."), file.to_owned()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_module_in_a_directory_is_its_init_file() {
+        let files = Vec::from(
+            ["handler.lua", "schema.lua", "util/init.lua"]
+                .map(|path| (path.to_owned(), b"return {}".to_vec())),
+        );
+        let name = kctl_shared::name::PluginName::parse("x").unwrap();
+        let loaded = LoadedPackage::from(kctl_package::Package::new(name, files).unwrap());
+        assert_eq!(
+            user_path_of_module(&loaded, Some("kong.plugins.x.util")),
+            "kong/plugins/x/util/init.lua"
+        );
+    }
 }

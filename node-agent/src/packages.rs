@@ -38,7 +38,8 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use kctl_agent_core::wanted::WantedPlugins;
-use kctl_host::disk::{io_failure, make_dirs};
+use kctl_host::disk::io_failure;
+use kctl_host::durable;
 use kctl_kong::slot::{self, Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
@@ -236,7 +237,7 @@ impl Packages {
 
 fn prepare_directories(root: &Path) -> io::Result<()> {
     for dir in Method::NAMES.iter().chain(&["gen", "staging", "trash"]) {
-        make_dirs(&root.join(dir))?;
+        durable::make_directories(&root.join(dir))?;
     }
     // Delete what a crash left unfinished. Nothing refers to it.
     for dir in ["staging", "trash"] {

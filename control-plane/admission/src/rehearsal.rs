@@ -16,8 +16,8 @@ use kctl_views::ViewSources;
 
 use crate::Decision;
 
-/// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user sees.
-/// Returns `None` if rehearsals do not apply to the operation, as for a first install.
+/// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user
+/// sees. Returns `None` if rehearsals do not apply to the operation, as for a first install.
 pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
     let policy = &operation.policy;
     // False with `--no-traffic-check`, and when the install replaces a release that harms traffic.

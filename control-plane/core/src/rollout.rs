@@ -78,8 +78,8 @@ pub struct Plan {
 
 /// Makes one round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
-    // Expire lost ephemeral nodes (such as pods) first. Commands are applied in order, so their last
-    // reports then cannot let a step end.
+    // Expire lost ephemeral nodes (such as pods) first. Commands are applied in order, so their
+    // last reports then cannot let a step end.
     let mut plan = Plan {
         commands: ephemeral::plan_expiry(state, fleet, now),
         ..Plan::default()

@@ -29,6 +29,7 @@ pub mod sealing;
 pub mod stored;
 
 mod catalogue;
+mod cursor;
 mod entities;
 pub(crate) mod entity_queue;
 pub(crate) mod fence;

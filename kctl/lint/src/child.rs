@@ -50,8 +50,8 @@ impl fmt::Display for Death {
     }
 }
 
-/// Runs this executable as the isolated child. Its input is the job as one line of JSON, followed by
-/// the bytes of `files`.
+/// Runs this executable as the isolated child. Its input is the job as one line of JSON, followed
+/// by the bytes of `files`.
 ///
 /// # Errors
 /// Those of starting a process.

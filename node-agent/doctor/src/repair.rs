@@ -45,8 +45,8 @@ const OLD_WORKER_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Migrations may take so many times as long as another of Kong's commands.
 const MIGRATION_TIME_FACTOR: u32 = 5;
-/// Correcting a line that Kong has ignored, such as `plugin = a,b`, may enable plugins that the node
-/// lacks. At most this many of them are taken off the list again.
+/// Correcting a line that Kong has ignored, such as `plugin = a,b`, may enable plugins that the
+/// node lacks. At most this many of them are taken off the list again.
 const MAX_LEFT_OUT: usize = 5;
 
 /// Carries out the repairs of `findings`; `migrate` permits the one that changes the database.

@@ -11,7 +11,6 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::durable;
-pub use crate::durable::make_directories as make_dirs;
 
 /// Turns an I/O error into a failure. `what` begins the message, such as "cannot write".
 pub fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
@@ -26,7 +25,7 @@ pub fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
 /// Writes and syncs a new file of mode 0644, and creates the directories above it.
 pub fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if let Some(parent) = path.parent() {
-        make_dirs(parent)?;
+        durable::make_directories(parent)?;
     }
     durable::write_new("store.file", path, bytes, 0o644)
 }
@@ -34,7 +33,7 @@ pub fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Replaces a small file atomically and durably.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let parent = path.parent().unwrap_or(Path::new("/"));
-    make_dirs(parent)?;
+    durable::make_directories(parent)?;
     let mut file = tempfile::NamedTempFile::new_in(parent)?;
     file.write_all(bytes)?;
     file.as_file()
@@ -50,7 +49,7 @@ pub fn write_all_new(files: &[(PathBuf, &[u8])]) -> io::Result<()> {
     files
         .iter()
         .filter_map(|(path, _)| path.parent())
-        .try_for_each(make_dirs)?;
+        .try_for_each(durable::make_directories)?;
     durable::write_all_new("store.file", files, 0o644)
 }
 

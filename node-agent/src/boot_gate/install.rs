@@ -5,7 +5,8 @@
 //! a container may start from its *fallback*, a directory of exported plugins. In the ledger,
 //! `proven` is the last list of plugins that is known to work.
 //!
-//! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to start.
+//! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
+//! start.
 
 use kctl_agent_core::boot_plan;
 use kctl_agent_core::gateway::KongObservation;

@@ -236,8 +236,8 @@ async fn register(
         match join_cluster(config, &ledger.record().nonce, wait).await {
             Ok(certificates) => (Ok(certificates), None),
             Err(join_failure) => {
-                // Go on without a certificate, because Kong must be able to start without the control
-                // plane.
+                // Go on without a certificate, because Kong must be able to start without the
+                // control plane.
                 let empty = Certificates::from_material(config.node.clone(), Material::default());
                 (empty, Some(join_failure))
             }

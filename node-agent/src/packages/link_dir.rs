@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use kctl_agent_core::wanted::WantedPlugins;
-use kctl_host::disk::{io_failure, make_dirs, sync_dirs, write_new};
+use kctl_host::disk::{io_failure, sync_dirs, write_new};
 use kctl_host::durable;
 use kctl_kong::installation::resolve::extras_list_path;
 use kctl_package::hash_tree;
@@ -188,11 +188,11 @@ impl Packages {
 
         let staging = tempfile::tempdir_in(self.root.join("staging"))?;
         let draft = staging.path().join("gen");
-        make_dirs(&draft.join("kong/plugins"))?;
+        durable::make_directories(&draft.join("kong/plugins"))?;
         for (path, link_target) in links {
             let link_target = make_target_relative(path, link_target, &self.root);
             let link_path = draft.join(path);
-            make_dirs(link_path.parent().unwrap_or(&draft))?;
+            durable::make_directories(link_path.parent().unwrap_or(&draft))?;
             durable::link("gen.link", &link_target, &link_path)?;
         }
 

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::blocking::run_blocking;
-use kctl_host::disk::{io_failure, make_dirs, sync_all, sync_dirs, write_all_new};
+use kctl_host::disk::{io_failure, sync_all, sync_dirs, write_all_new};
 use kctl_host::durable;
 use kctl_host::guarded::{self, Place};
 use kctl_kong::slot::Note;
@@ -98,7 +98,7 @@ impl Packages {
         durable::ensure_room(&[&self.root], required_space(&package, &release.method))?;
         let staging = self.create_staging_dir()?;
         let draft = staging.path().join("slot");
-        make_dirs(&draft).map_err(|e| io_failure("cannot work in", &draft, &e))?;
+        durable::make_directories(&draft).map_err(|e| io_failure("cannot work in", &draft, &e))?;
         let note = self
             .apply_method(&package, release, &draft, lua_path)
             .await?;
@@ -325,7 +325,7 @@ fn write_executables(artifact: &Blob, plugin: &PluginName, draft: &Path) -> Resu
 
 fn write_executable(path: &Path, content: &mut dyn Read) -> io::Result<()> {
     if let Some(parent) = path.parent() {
-        make_dirs(parent)?;
+        durable::make_directories(parent)?;
     }
     let mut file = File::create_new(path)?;
     io::copy(content, &mut file)?;
@@ -355,7 +355,7 @@ fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> i
 
     // `target` is METHOD/PLUGIN/SLOT. PLUGIN may be new, so METHOD needs a sync too.
     let plugin_dir = target.parent().unwrap_or(Path::new("/"));
-    make_dirs(plugin_dir)?;
+    durable::make_directories(plugin_dir)?;
     let method_dir = plugin_dir.parent().unwrap_or(plugin_dir);
     // `write_all_new` has synced its files. Those that LuaRocks wrote still need a sync.
     if unpacks_files {

@@ -11,7 +11,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use kctl_host::disk::{io_failure, make_dirs, prune};
+use kctl_host::disk::{io_failure, prune};
+use kctl_host::durable;
 use kctl_host::guarded::{Place, find_other_owner};
 use kctl_host::rights::Rights;
 use kctl_kong::identity::Identity;
@@ -123,7 +124,7 @@ impl WorkDir {
             let link = view.join(part);
             if !link.is_symlink() {
                 self.rights.act(|| {
-                    link.parent().map_or(Ok(()), make_dirs)?;
+                    link.parent().map_or(Ok(()), durable::make_directories)?;
                     symlink(tree.join(part), &link)
                 })?;
             }

@@ -80,7 +80,8 @@ fn split_while(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
 
 /// Parses the constraint at the start of `text`, and returns it with the text after it.
 fn split_constraint(text: &str) -> Option<(Constraint, &str)> {
-    // A leading `@` forbids the upgrade of an installed rock. kctl upgrades none, so it ignores that.
+    // A leading `@` forbids the upgrade of an installed rock. kctl upgrades none, so it ignores
+    // that.
     let text = text.strip_prefix('@').unwrap_or(text);
     let (sign, after_sign) = split_while(text, |c| "<>=~!".contains(c));
     let (version, remainder) = split_while(after_sign.trim_start(), is_name_char);

@@ -16,18 +16,18 @@ mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_agent_core::config_task::FinishedTask;
 use kctl_core::state::configs::{Configs, suspended_plugins};
 use kctl_core::state::{ClusterState, Command};
-use kctl_shared::configs::ConfigTask;
+use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Failure, Grant};
+use kctl_shared::time::Timestamp;
 
 use super::control::group;
 use super::invariants::{CheckResult, require};
 use super::world::World;
-
-pub use agent::ConfigWork;
 
 /// The sets of all revisions, the values in Kong, and the history that the invariants need.
 #[derive(Debug, Default)]
@@ -41,6 +41,34 @@ pub struct ConfigStore {
     drift_since_set: BTreeSet<String>,
     /// The entities that others changed after a revision was applied, with that revision's number.
     drift_since_applied: BTreeMap<String, u32>,
+}
+
+/// An agent's work on configurations.
+#[derive(Debug, Default)]
+pub struct ConfigWork {
+    pub report: Option<ConfigReport>,
+    round: Option<Round>,
+    compared_at: Timestamp,
+    refused_at: Timestamp,
+    /// The task for which the agent found that Kong has the revision.
+    done: Option<FinishedTask>,
+}
+
+/// The writes that follow from one comparison.
+#[derive(Debug)]
+struct Round {
+    task: ConfigTask,
+    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
+    pid: u32,
+    /// End of the lease at the last write.
+    lease_end: Timestamp,
+    /// The number of writes that the comparison found necessary.
+    write_count: u32,
+    pending_writes: Vec<Difference>,
+    /// The configurations that Kong rejected, by id.
+    refused: BTreeMap<String, Failure>,
+    /// Whether the leader has confirmed that the task's grant is current.
+    confirmed: bool,
 }
 
 /// One configuration. A unique number stands for its settings.

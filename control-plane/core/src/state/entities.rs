@@ -3,7 +3,8 @@
 //! are re-created.
 //!
 //! A removal can be undone, so it goes in this order: the applier *scans* Kong for entities, a
-//! majority of members stores their copies, the log records their ids, and the applier deletes them.
+//! majority of members stores their copies, the log records their ids, and the applier deletes
+//! them.
 //!
 //! The applier works under a *grant*, the log position of its present task. Its reports quote the
 //! grant, so a new grant makes all earlier scans void.
@@ -20,9 +21,9 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 
 use super::command::{Event, LogStamp, Rejection};
+use super::cursor::{operation_at_step, operation_mut, pass_barrier};
 use super::model::{ClusterState, SealingKey};
 use super::operation::{Applier, Operation, Phase, StepKind, StepPhase};
-use super::progress::{operation_at_step, operation_mut, pass_barrier};
 use super::rejections::outdated;
 
 /// Most entities that one operation may record; more than this needs a person's attention.

@@ -19,12 +19,12 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Purpose;
 
 use super::command::{Event, LogStamp, Rejection};
+use super::cursor::{operation_at_step, operation_mut};
 use super::model::{ClusterState, RequestRecord};
 use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, NodeFailure, Operation, OperationPause, PauseCause,
     Phase, RequestKey,
 };
-use super::progress::{operation_at_step, operation_mut};
 use super::rejections::{id_reused, outdated};
 
 pub use excuse::suggest_excuse;

@@ -24,45 +24,13 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
 use super::command::{Command, Event, LogStamp, Rejection};
+use super::cursor::{operation_at_step, operation_mut, superseded};
 use super::model::ClusterState;
 use super::operation::{NodeStep, Operation, Phase, RETRY_MS, Step, StepPhase, Verdict};
-use super::rejections::outdated;
 use super::{batch, entities};
 
-pub(super) use barrier::{advance, pass_barrier};
-pub(super) use rerouting::{replace_remaining_steps, reroute};
-
-pub(super) fn superseded(id: &OperationId, why: &str) -> Rejection {
-    outdated(format!("operation {id}: {why}"))
-}
-
-/// Looks up the operation, and rejects the command if the operation has ended or has moved on from
-/// `step`, the step at which the leader decided.
-pub(super) fn operation_at_step<'a>(
-    state: &'a ClusterState,
-    id: &OperationId,
-    step: usize,
-) -> Result<&'a Operation, Rejection> {
-    let operation = state.operation(id)?;
-    if operation.phase.has_ended() {
-        return Err(superseded(id, "it has ended"));
-    }
-    let has_moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
-    if has_moved || step >= operation.steps.len() {
-        return Err(superseded(id, "its cursor has moved"));
-    }
-    Ok(operation)
-}
-
-pub(super) fn operation_mut<'a>(
-    state: &'a mut ClusterState,
-    id: &OperationId,
-) -> Result<&'a mut Operation, Rejection> {
-    state
-        .operations
-        .get_mut(id)
-        .ok_or_else(|| superseded(id, "it no longer exists"))
-}
+pub(super) use barrier::advance;
+pub(super) use rerouting::reroute;
 
 /// Allows `nodes` to act in the current step, by giving them a grant.
 pub(super) fn dispatch(

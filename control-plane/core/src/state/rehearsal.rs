@@ -12,11 +12,10 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::rehearsal::RehearsalReport;
 
 use super::command::{Event, LogStamp, Rejection};
+use super::cursor::{operation_at_step, operation_mut, superseded};
 use super::model::ClusterState;
 use super::operation::{Operation, Rehearsal, Rehearser, Step, StepKind, Verdict};
-use super::progress::{
-    ensure_step_may_run, grant_step, operation_at_step, operation_mut, superseded,
-};
+use super::progress::{ensure_step_may_run, grant_step};
 
 /// Makes `node` the rehearser, and lets it run its preflight.
 pub(super) fn assign(

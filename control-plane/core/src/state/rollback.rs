@@ -21,9 +21,9 @@ use kctl_shared::spec::Failure;
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::command::{Event, LogStamp, Rejection};
+use super::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use super::model::{ClusterState, has_node_with_admin_api, has_node_without_admin_api};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use super::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use super::rejections::outdated;
 use super::{batch, configs, entities, interning, lifecycle, maintenance};
 

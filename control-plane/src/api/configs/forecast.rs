@@ -81,8 +81,8 @@ fn list_plugins_with_secret_fields(api: &Api, group: &GroupName) -> Vec<String> 
 /// The ids of the configurations that the request describes or changes.
 fn find_requested_ids(compared: &ComparedRequest, entry_count: usize) -> BTreeSet<&String> {
     let comparison = &compared.answer.comparison;
-    // The agent compares one list: the request's `entry_count` configurations, then the stored ones.
-    // `ids` maps a position in that list to the configuration's id.
+    // The agent compares one list: the request's `entry_count` configurations, then the stored
+    // ones. `ids` maps a position in that list to the configuration's id.
     let described_ids = comparison.ids.range(..entry_count).map(|(_, id)| id);
     let changed_ids = comparison.changes.iter().map(|change| &change.id);
     described_ids.chain(changed_ids).collect()

@@ -1,6 +1,6 @@
-//! Renames a patched copy of a plugin that Kong bundles, when the user installs it with `--as NAME`.
-//! Kong keeps the original. So the copy uses the original's tables and API routes, and its modules
-//! where the copy has none.
+//! Renames a patched copy of a plugin that Kong bundles, when the user installs it with
+//! `--as NAME`. Kong keeps the original. So the copy uses the original's tables and API routes, and
+//! its modules where the copy has none.
 //!
 //! A *singleton* is a module that may exist only once in a Kong, such as `daos` or `api`.
 

@@ -9,8 +9,8 @@
 -- Using an imitation or a stand-in raises the "doubt" (doubt.lua). A failure after that may be the linter's own, so it
 -- is only a warning. `doubt.guess` records that the plugin got a made-up value.
 --
--- `host` has the functions of the Rust side (isolated/plugin.rs); `host.prelude` compiles a built-in Lua file. This
--- file returns `M`, in which judge.lua and inspect.lua see what loading did.
+-- `host` has the functions of the Rust side (isolated/plugin/host.rs); `host.prelude` compiles a built-in Lua file.
+-- This file returns `M`, in which judge.lua and inspect.lua see what loading did.
 local host = ...
 
 -- Taken before plugin code can change them.

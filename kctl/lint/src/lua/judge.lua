@@ -1,7 +1,7 @@
 -- Loads a plugin as Kong would and reports Kong's errors about its handler, schema, entities, migrations and Admin API.
 -- Every finding goes to host.found(rule, file, line, sentence).
 --
--- It gets `host` from isolated/plugin.rs, the environment from boot.lua and the schema rules from meta.lua.
+-- It gets `host` from isolated/plugin/host.rs, the environment from boot.lua and the schema rules from meta.lua.
 -- Versions of Kong are numbers: 309 is 3.9, and 15 is 0.15.
 --
 -- An error needs certainty. If the plugin fails after it has used something that the linter only imitates (doubt.lua),

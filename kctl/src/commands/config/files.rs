@@ -139,7 +139,8 @@ impl Files {
     }
 }
 
-/// Parses the files. Also returns the values that they take from the environment, to mask them later.
+/// Parses the files. Also returns the values that they take from the environment, to mask them
+/// later.
 fn parse_recording_env_values(
     sources: &[Source<'_>],
 ) -> Result<(DeckContents, BTreeSet<String>), Vec<ProblemOutput>> {

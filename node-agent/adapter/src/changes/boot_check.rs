@@ -31,8 +31,8 @@ pub enum LoadVerdict {
 }
 
 impl Kong {
-    /// Tests the plugin list of `wanted` in a temporary (*scratch*) Kong, with the settings of Kong's
-    /// next start. `start_variables` are the environment variables of that start.
+    /// Tests the plugin list of `wanted` in a temporary (*scratch*) Kong, with the settings of
+    /// Kong's next start. `start_variables` are the environment variables of that start.
     pub async fn test_load(
         &self,
         wanted: &WantedPlugins,

@@ -66,7 +66,8 @@ impl Kong {
             .then_some(PathReplacement { from, to })
     }
 
-    /// The link directory on the Lua path of `conf`. The slash keeps `gen/1` from matching `gen/12`.
+    /// The link directory on the Lua path of `conf`. The slash keeps `gen/1` from matching
+    /// `gen/12`.
     fn link_dir_with_slash(&self, conf: &NodeConf) -> Option<String> {
         let link_dir = conf.link_dir(&self.managed_path)?;
         Some(format!("{}/", link_dir.to_str()?))

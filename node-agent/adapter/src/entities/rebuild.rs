@@ -1,9 +1,9 @@
 //! Waits until Kong's workers use a declarative configuration that Kong has just accepted.
 //!
 //! Kong answers `POST /config` first, and announces the configuration to its workers with an event.
-//! Then each worker rebuilds its router and its plugins, which takes longer with more routes. No API
-//! tells when that is over. But a worker computes without a pause while it rebuilds. So if a worker
-//! sleeps after the event, its rebuild is over.
+//! Then each worker rebuilds its router and its plugins, which takes longer with more routes. No
+//! API tells when that is over. But a worker computes without a pause while it rebuilds. So if a
+//! worker sleeps after the event, its rebuild is over.
 
 use std::time::Duration;
 

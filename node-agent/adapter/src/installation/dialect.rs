@@ -73,7 +73,8 @@ impl Kong {
         Ok(dialect)
     }
 
-    /// Completes a new answer. Asks Kong for its distribution only if the cached one is out of date.
+    /// Completes a new answer. Asks Kong for its distribution only if the cached one is out of
+    /// date.
     async fn add_distribution(&self, answer: &mut VersionAnswer, stamp: Stamp) {
         // Begin with the cached distribution, so that it stays if the query for a newer one fails.
         if let Some(previous) = &*self.installation.version_answer()

@@ -5,7 +5,8 @@
 //! apart, but may not cover them. So a group is *handed over* to the metrics once these have shown
 //! each of its routes, and about as many responses as the log. All other routes stay with the log.
 //!
-//! For example, `a.example/pay` and `b.example/pay` are one group, because both are logged as `/pay`.
+//! For example, `a.example/pay` and `b.example/pay` are one group, because both are logged as
+//! `/pay`.
 //!
 //! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
 //! them. A *key* identifies either a route or a group.

@@ -1,7 +1,8 @@
 //! Observes a node's Kong without changing it.
 //!
-//! Kong's settings exist in three forms: kong.conf, the *prepared* configuration that `kong prepare`
-//! last wrote into the prefix and that the next SIGHUP loads, and what the workers run.
+//! Kong's settings exist in three forms: kong.conf, the *prepared* configuration that
+//! `kong prepare` last wrote into the prefix and that the next SIGHUP loads, and what the workers
+//! run.
 //!
 //! - A *link directory* holds links to the releases that one configuration of Kong loads.
 //! - To *prove* a change means to verify that Kong's workers run the wanted releases.

@@ -34,7 +34,8 @@ pub struct NodeObservation {
     pub proof_holds: bool,
     /// A reload could not be proven, and the former configuration is not restored yet.
     pub rollback_due: bool,
-    /// Plugins that this agent has ever added to `plugins` in kong.conf. It leaves the others alone.
+    /// Plugins that this agent has ever added to `plugins` in kong.conf. It leaves the others
+    /// alone.
     pub managed: BTreeSet<PluginName>,
     /// Plugins that the user had listed before an operation made them kctl's.
     pub takeovers: Takeovers,
@@ -56,7 +57,8 @@ pub struct NodeObservation {
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
     /// Plugins to leave unchanged because the cluster was restored from a backup. The value is the
-    /// release that the restored cluster had enabled, if any. The plugin is held until that changes.
+    /// release that the restored cluster had enabled, if any. The plugin is held until that
+    /// changes.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,

@@ -78,8 +78,8 @@ fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool
 
 /// Applies the changes of all preflights in `group` to the `proven` list.
 ///
-/// In a list, `listed` has the release of each plugin to load, and `unlisted` the plugins to remove.
-/// `change` sets a plugin's release, or removes the plugin if the release is `None`.
+/// In a list, `listed` has the release of each plugin to load, and `unlisted` the plugins to
+/// remove. `change` sets a plugin's release, or removes the plugin if the release is `None`.
 fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugins {
     let mut merged = proven.clone();
     // The changed list will get a new directory of links to its releases.

@@ -1,7 +1,7 @@
 //! Drops the repairs that `kctl doctor --fix` should not attempt, once the findings are linked.
 //!
-//! In a finding, `follows` is the code of its cause, `can_fix` says that it has a repair, and `asks`
-//! that the user must agree to it.
+//! In a finding, `follows` is the code of its cause, `can_fix` says that it has a repair, and
+//! `asks` that the user must agree to it.
 
 use kctl_shared::codes::Code;
 

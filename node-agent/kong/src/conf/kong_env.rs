@@ -295,9 +295,9 @@ impl KongEnv {
     }
 }
 
-/// Old versions have odd rules for where a comment begins in kong.conf, which can cut a value short.
-/// Kong writes no comments after the values of `.kong_env`, so use the newest rule for all versions:
-/// only a `#` without a backslash begins a comment.
+/// Old versions have odd rules for where a comment begins in kong.conf, which can cut a value
+/// short. Kong writes no comments after the values of `.kong_env`, so use the newest rule for all
+/// versions: only a `#` without a backslash begins a comment.
 fn grammar_of_prepared_file(dialect: &Dialect) -> Grammar {
     match dialect.grammar {
         Grammar::Conf(style) => Grammar::Conf(Style {

@@ -141,7 +141,8 @@ impl ConfigWorker {
         Ok(outcome)
     }
 
-    /// Compares the cached set with Kong's entities, writes the permitted changes, and reports both.
+    /// Compares the cached set with Kong's entities, writes the permitted changes, and reports
+    /// both.
     async fn compare_and_write(
         &mut self,
         task: &ConfigTask,

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use kctl_host::directory_lock::LockFile;
-use kctl_host::disk;
+use kctl_host::durable;
 use kctl_host::guarded::{self, Place};
 use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use kctl_shared::codes::Code;
@@ -63,7 +63,7 @@ impl RockTree<'_> {
         }
         for part in [TREE_LUA_DIR, ROCKS_DIR] {
             let dir = self.tree.join(part);
-            rights.act(|| disk::make_dirs(&dir))?;
+            rights.act(|| durable::make_directories(&dir))?;
             // Only a real write also detects read-only mounts and quotas.
             rights.act(|| tempfile::tempfile_in(&dir))?;
         }

@@ -2,7 +2,8 @@
 //! name, version, priority, phases and schema of the plugin.
 //!
 //! ```text
-//! {"SocketPath": "…", "Plugins": [{"Name": "auth", "Version": "1.0", "Priority": 9, "Schema": {…}}]}
+//! {"SocketPath": "…",
+//!  "Plugins": [{"Name": "auth", "Version": "1.0", "Priority": 9, "Schema": {…}}]}
 //! ```
 
 use std::collections::BTreeMap;

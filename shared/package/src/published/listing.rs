@@ -1,7 +1,7 @@
 //! Lists the files that LuaRocks would install from the sources of a rock.
 //!
-//! The [`Tree`] has these sources in memory. A [`Listing`] pairs each file's installed path, such as
-//! `resty/jwt.lua`, with its path in the tree, such as `lib/resty/jwt.lua`.
+//! The [`Tree`] has these sources in memory. A [`Listing`] pairs each file's installed path, such
+//! as `resty/jwt.lua`, with its path in the tree, such as `lib/resty/jwt.lua`.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -14,43 +14,14 @@ use kctl_agent_core::config_task::{FinishedTask, may_write, must_confirm_task, r
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
 
-use super::{Difference, Write};
+use super::{Round, Write};
 use crate::agent::{Environment, Process};
 use crate::applier::SCAN_EVERY_MS;
 use crate::machine::Machine;
 
 /// The pause before the agent writes a configuration again that Kong has refused.
 const TRY_REFUSED_EVERY_MS: u64 = 60_000;
-
-/// An agent's work on configurations.
-#[derive(Debug, Default)]
-pub struct ConfigWork {
-    pub report: Option<ConfigReport>,
-    round: Option<Round>,
-    compared_at: Timestamp,
-    refused_at: Timestamp,
-    /// The task for which the agent found that Kong has the revision.
-    done: Option<FinishedTask>,
-}
-
-/// The writes that follow from one comparison.
-#[derive(Debug)]
-struct Round {
-    task: ConfigTask,
-    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
-    pid: u32,
-    /// End of the lease at the last write.
-    lease_end: Timestamp,
-    /// The number of writes that the comparison found necessary.
-    write_count: u32,
-    pending_writes: Vec<Difference>,
-    /// The configurations that Kong rejected, by id.
-    refused: BTreeMap<String, Failure>,
-    /// Whether the leader has confirmed that the task's grant is current.
-    confirmed: bool,
-}
 
 impl Process {
     /// Compares, or makes one write. Returns whether it did anything.

@@ -5,9 +5,9 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
 use crate::state::command::{Event, LogStamp, Rejection};
+use crate::state::cursor::operation_mut;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Phase, Step, StepPhase};
-use crate::state::progress::operation_mut;
 use crate::state::rollback::{RollbackCause, roll_back};
 use crate::state::{batch, lifecycle};
 

@@ -10,10 +10,10 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::rejection_with_status_hint;
 use crate::state::command::{LogStamp, Rejection};
+use crate::state::cursor::operation_mut;
 use crate::state::entities;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Excuse, Operation, Verdict};
-use crate::state::progress::operation_mut;
 
 /// The command line with which a person lets the operation go on without `node`.
 pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {

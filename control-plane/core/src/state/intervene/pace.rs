@@ -14,9 +14,9 @@ use kctl_shared::operation_id::OperationId;
 
 use super::{mark_paused, rejection_with_status_hint, suggest_excuse, unpause};
 use crate::state::command::{LogStamp, Rejection};
+use crate::state::cursor::{operation_at_step, operation_mut};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
-use crate::state::progress::{operation_at_step, operation_mut};
 use crate::state::rollback::ensure_not_rolling_back;
 
 pub(super) fn pause(

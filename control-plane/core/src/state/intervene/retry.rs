@@ -9,11 +9,11 @@ use kctl_shared::operation_id::OperationId;
 
 use super::unpause;
 use crate::state::command::{LogStamp, Rejection};
+use crate::state::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepPhase};
-use crate::state::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::rejections::outdated;
 
 /// Replaces the steps from the index `from` on with `steps`, which the leader has built.

@@ -20,7 +20,7 @@ use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin};
 use crate::state::operation::{Operation, OperationKind, Phase};
 use crate::state::rejections::outdated;
-use crate::state::{catalogue, configs, history, leftovers, progress};
+use crate::state::{catalogue, configs, cursor, history, leftovers};
 
 /// Ends an operation whose steps are all over. `unserved` are the plugin's configurations that Kong
 /// does not serve, by id, each with the reason. The result lists them as `refused`.
@@ -42,7 +42,7 @@ pub(in crate::state) fn finish(
     }
 
     let has_changed_group = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
-    progress::operation_mut(state, id)?.refused.extend(unserved);
+    cursor::operation_mut(state, id)?.refused.extend(unserved);
     if has_changed_group {
         // The result names the ephemeral nodes that were missed because they stopped reporting.
         churn::excuse_silent(state, at, id);

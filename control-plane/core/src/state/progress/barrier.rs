@@ -14,8 +14,8 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Grant;
 
-use super::{operation_at_step, operation_mut, superseded};
 use crate::state::command::{Event, LogStamp, Rejection};
+use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::{batch, churn, configs, entities, fence};
@@ -176,28 +176,5 @@ pub(super) fn ensure_earlier_barriers_passed(
             &operation.id,
             "the barrier before this step was not passed",
         ))
-    }
-}
-
-/// Passes the barrier after step `from`; the caller has checked everything.
-pub(in crate::state) fn pass_barrier(
-    operation: &mut Operation,
-    at: LogStamp,
-    from: usize,
-    summary: String,
-) {
-    let step = &mut operation.steps[from];
-    step.phase = StepPhase::Done;
-    step.started_at.get_or_insert(at.proposed_at);
-    step.finished_at = Some(at.proposed_at);
-    step.summary = summary;
-    operation.cursor = from + 1;
-
-    match operation.current_step().map(|next| next.kind) {
-        // The applier is the node that writes the plugin's configurations to Kong. It is released
-        // after the last step, and gets a new grant for the step that re-creates them.
-        None => operation.applier = None,
-        Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
-        Some(_) => {}
     }
 }

@@ -11,10 +11,10 @@
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
-use super::{operation_at_step, superseded};
 use crate::state::command::{Event, LogStamp, Rejection};
+use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
+use crate::state::operation::{Operation, OperationKind, Phase, Step};
 use crate::state::rollback::{self, RollbackCause};
 use crate::state::{batch, interning, maintenance, step_nodes};
 
@@ -117,31 +117,4 @@ fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<
         && operation.policy.is_watched()
         && operation.phase == Phase::Progressing;
     is_watched_removal.then_some(RollbackCause::Abort)
-}
-
-/// Interrupts the operation at step `from` and continues with `steps`; returns the index of the
-/// first one. Nodes that the operation goes on without (*excused* ones) skip the new steps too.
-pub(in crate::state) fn replace_remaining_steps(
-    operation: &mut Operation,
-    at: LogStamp,
-    from: usize,
-    mut steps: Vec<Step>,
-) -> usize {
-    let interrupted = &mut operation.steps[from];
-    interrupted.phase = StepPhase::Failed;
-    interrupted.finished_at = Some(at.proposed_at);
-    for step in &mut operation.steps[from + 1..] {
-        step.phase = StepPhase::Skipped;
-    }
-    for node in operation.interventions.excused.keys() {
-        steps
-            .iter_mut()
-            .for_each(|step| step.excuse(node, at.proposed_at));
-    }
-    // The old steps stay as history, and the new ones follow them.
-    operation.cursor = operation.steps.len();
-    operation.steps.extend(steps);
-    // A person's approval of a wave does not carry over to the new steps.
-    operation.interventions.promoted = None;
-    operation.cursor
 }

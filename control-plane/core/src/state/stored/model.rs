@@ -300,8 +300,8 @@ impl ClusterState {
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
-        // `churn` tracks the ephemeral nodes of an operation. If all nodes were such, and have gone,
-        // assume that they had a datastore.
+        // `churn` tracks the ephemeral nodes of an operation. If all nodes were such, and have
+        // gone, assume that they had a datastore.
         let had_ephemeral_nodes = operation.churn.is_some();
         let have_all_gone = had_ephemeral_nodes && nodes().next().is_none();
         !operation.entities.is_empty() && (has_datastore || have_all_gone)

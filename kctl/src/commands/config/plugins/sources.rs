@@ -154,8 +154,8 @@ pub fn find_entry<'a>(
     by_name.or(by_rock).unwrap_or(&entries[0])
 }
 
-/// Says where to fetch an entry from: `default_rock`, which [`find_rock`] gives for an entry without
-/// a source, or else the entry's source, relative to its decK file.
+/// Says where to fetch an entry from: `default_rock`, which [`find_rock`] gives for an entry
+/// without a source, or else the entry's source, relative to its decK file.
 pub fn build_reference(
     entry: &PluginRequirement,
     default_rock: Option<&RockOrigin>,

@@ -37,7 +37,8 @@ pub(super) struct ChangePlan<'a> {
     pub names: Vec<String>,
     /// The prepared configuration before the change.
     pub prepared: KongEnv,
-    /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not run.
+    /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not
+    /// run.
     pub replacement: Option<PathReplacement>,
     pub cli: Cli,
     pub environment: Environment,

@@ -3,8 +3,8 @@
 //! If Kong has not got the signal to reload, restoring the files is enough. Otherwise the rollback
 //! also reloads Kong, and *proves* (verifies) that its workers run `before`.
 //!
-//! The files are kong.conf and the *prepared* configuration, which `kong prepare` renders from it. A
-//! *posted* configuration is one that a Kong without a database received through `POST /config`.
+//! The files are kong.conf and the *prepared* configuration, which `kong prepare` renders from it.
+//! A *posted* configuration is one that a Kong without a database received through `POST /config`.
 
 use kctl_agent_core::gateway::Progress;
 use kctl_agent_core::wanted::WantedPlugins;

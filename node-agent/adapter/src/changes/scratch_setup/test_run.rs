@@ -95,8 +95,9 @@ impl Kong {
         Ok(self.fit_declarative_file(wanted)?.map(|(_, text)| text))
     }
 
-    /// Tests without Kong's bundled plugins, which is faster. That is enough for an upgrade that can
-    /// affect neither configurations nor other plugins. Returns `None` if the full test is needed.
+    /// Tests without Kong's bundled plugins, which is faster. That is enough for an upgrade that
+    /// can affect neither configurations nor other plugins. Returns `None` if the full test is
+    /// needed.
     async fn try_quick_test(
         &self,
         runner: &PreflightRunner<'_>,

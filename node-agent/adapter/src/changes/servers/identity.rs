@@ -3,8 +3,8 @@
 //! They are the same as if Kong's workers started it. While Kong is down, they follow from the
 //! settings of its next start.
 //!
-//! Kong's `identity()` has the user and variables of its master. Its `source` says whether they were
-//! read from a running master, inferred, or only guessed.
+//! Kong's `identity()` has the user and variables of its master. Its `source` says whether they
+//! were read from a running master, inferred, or only guessed.
 
 use kctl_kong::conf::inheritance::belongs_to_process;
 use kctl_kong::conf::nginx_conf::includes;
@@ -124,8 +124,8 @@ impl Kong {
     }
 }
 
-/// The name and the value for the argument of an `env` directive. `env NAME=VALUE;` sets a variable,
-/// and `env NAME;` passes on the master's, if it has one.
+/// The name and the value for the argument of an `env` directive. `env NAME=VALUE;` sets a
+/// variable, and `env NAME;` passes on the master's, if it has one.
 fn resolve_env(argument: &str, master_variables: &Variables) -> Option<(String, String)> {
     match argument.split_once('=') {
         Some((name, value)) => Some((name.to_owned(), value.to_owned())),

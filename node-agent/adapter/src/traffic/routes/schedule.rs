@@ -104,7 +104,8 @@ impl Schedule {
         self.useless_readings = match (need, outcome) {
             // Kong was not asked for routes, so no new pause begins.
             (_, Outcome::Skipped) => return,
-            // A rollout waits for this reading. If it has failed, retry without the earlier backoff.
+            // A rollout waits for this reading. If it has failed, retry without the earlier
+            // backoff.
             (Need::NewWatch, _) => 0,
             (_, Outcome::Failed)
             | (Need::UnknownRoute | Need::UnknownLabel, Outcome::SameRoutes) => {

@@ -1,5 +1,5 @@
-//! Lists the Lua files of kctl's plugins, so that an error in Kong's log can be traced to its plugin.
-//! The *link directory* has links to the releases that Kong loads.
+//! Lists the Lua files of kctl's plugins, so that an error in Kong's log can be traced to its
+//! plugin. The *link directory* has links to the releases that Kong loads.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,6 @@
-//! Lists the *blind spots* of a traffic sample: the facts about requests that neither the access log
-//! nor the metrics of Kong's `prometheus` plugin show. Each has its reason, worded for the user.
+//! Lists the *blind spots* of a traffic sample: the facts about requests that neither the access
+//! log nor the metrics of Kong's `prometheus` plugin show. Each has its reason, worded for the
+//! user.
 
 use kctl_kong::logs::access_log::ChosenLog;
 use kctl_shared::traffic::BlindSpots;
@@ -46,7 +47,8 @@ impl Sources {
         if !log.fields.path {
             spots.paths = Some(explain_missing(log, "$request"));
         }
-        // Routes that differ only by host can be *handed over* to the metrics, which tell them apart.
+        // Routes that differ only by host can be *handed over* to the metrics, which tell them
+        // apart.
         let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
         if lacks_needed_hosts && !self.handover.is_complete {
             spots.hosts = Some(explain_missing(log, "$host"));

@@ -14,8 +14,8 @@ use super::PluginPlanner;
 use crate::reconcile::dropped_from_conf;
 
 impl PluginPlanner<'_> {
-    /// Whether the node has reached the spec before, has drifted from it since, and the agent should
-    /// bring it back.
+    /// Whether the node has reached the spec before, has drifted from it since, and the agent
+    /// should bring it back.
     pub fn needs_repair(&self) -> bool {
         let has_drifted = self.proven_list_matches_spec() && !self.is_as_wanted();
         if !has_drifted {

@@ -77,8 +77,8 @@ fn locate_plugin(
     let (entry_point, entry_path) = find_entry_point(tree, rockspec, &source_root, &files)?;
     let folder = plugin_folder(&entry_path, entry_point);
 
-    // A folder in `kong/plugins` is packed as a whole, unless the rockspec installs one of its files
-    // under another name. Otherwise the rockspec's list decides.
+    // A folder in `kong/plugins` is packed as a whole, unless the rockspec installs one of its
+    // files under another name. Otherwise the rockspec's list decides.
     let is_in_kong_plugins =
         path::split_plugin_path(&entry_path).is_some_and(|place| place.rest == entry_point);
     let renames_a_file = files.iter().any(|file| {

@@ -1,8 +1,9 @@
 //! Words the traffic summary of an install or upgrade.
 //!
 //! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
-//! agent has counted since it loaded the release. *Probes* are the agent's own test requests. A node
-//! is *judged* if it also reports a timeline, which shows its traffic before and after the change.
+//! agent has counted since it loaded the release. *Probes* are the agent's own test requests. A
+//! node is *judged* if it also reports a timeline, which shows its traffic before and after the
+//! change.
 //!
 //! The summary is a list of clauses, such as "120 requests, no Lua errors; 2 probes passed".
 

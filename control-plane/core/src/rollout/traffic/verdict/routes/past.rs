@@ -51,7 +51,8 @@ impl Stretch {
 }
 
 /// Lists the stretches before the change at `at`, newest first, without the `reverted` periods.
-/// `subject` is one route or a sum of routes. `node_time` converts the leader's times to the node's.
+/// `subject` is one route or a sum of routes. `node_time` converts the leader's times to the
+/// node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
     subject: Subject,

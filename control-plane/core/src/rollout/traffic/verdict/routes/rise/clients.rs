@@ -5,9 +5,9 @@
 //! *peers*, which did not get the change. A *denial* is a 401 or 403. The symptom `Rejections`
 //! means more 4xx, and `Admissions` means that denials have vanished.
 //!
-//! `whole_past` lists the route's counts before the change, newest first. `past` is its newest part,
-//! back to the last *turn*, where the symptom's share rose or fell; `before` is the sum of `past`.
-//! [`DRASTIC`] is a quarter.
+//! `whole_past` lists the route's counts before the change, newest first. `past` is its newest
+//! part, back to the last *turn*, where the symptom's share rose or fell; `before` is the sum of
+//! `past`. [`DRASTIC`] is a quarter.
 
 use kctl_shared::routes::RouteCounts;
 use kctl_shared::statistics::{Share, Significance};

@@ -18,7 +18,7 @@ use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use crate::state::{batch, churn, configs, entities, fence};
+use crate::state::{batch, churn, configs, fence};
 
 /// Passes the barrier after step `from`, which moves the cursor to the next step.
 ///

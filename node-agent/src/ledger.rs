@@ -278,6 +278,7 @@ mod tests {
             ..spec(7)
         };
         // The old agent got the same generation, without the fields that it did not know.
+        // Getting these fields now is no `SPEC_CONFLICT`.
         let record = LedgerState {
             spec: Some(whole.clone().at_level(Level::ONE)),
             ..LedgerState::default()

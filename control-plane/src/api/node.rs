@@ -33,12 +33,9 @@ impl Api {
             .iter()
             .map(|node| request::parse_node(node))
             .collect::<Result<_, _>>()?;
-        let has_one_selection = if request.all_nodes {
-            named.is_empty()
-        } else {
-            !named.is_empty()
-        };
-        if !has_one_selection {
+        let has_both = request.all_nodes && !named.is_empty();
+        let has_neither = !request.all_nodes && named.is_empty();
+        if has_both || has_neither {
             return Err(Fault::new(
                 Code::TARGET_REQUIRED,
                 "name nodes or use --all-nodes, not both",

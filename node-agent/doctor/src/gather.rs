@@ -204,6 +204,7 @@ fn describe_conf(
     grammar: Grammar,
 ) -> Conf {
     let file = &settings.file;
+    // Kong may have been prepared from another file. Look for those that fit `.kong_env` better.
     let better_matches = env
         .map(|env| {
             other_confs::find_better_matches(&location.conf, &file.conf.to_map(), env, grammar)
@@ -247,6 +248,7 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
 }
 
 fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
+    // These entries have leaked in from the `LUA_PATH` of the shell that ran `kong prepare`.
     let leaked = kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path());
     PreparedConf {
         names: env.plugins().unwrap_or_default(),

@@ -87,7 +87,8 @@ impl Packages {
     /// # Errors
     /// As [`Self::pack`] and [`build_go_artifact`].
     pub fn build_artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
-        // `placed` is set if kctl has installed the plugin. Only then can it be one in Go.
+        // A plugin in Go is packed from the agent's own copy. That exists only if kctl has
+        // installed the plugin, in which case `placed` has the method.
         if let Some(method) = found.placed.clone()
             && let Some(digest) = found.digest
         {

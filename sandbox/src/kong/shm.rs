@@ -50,7 +50,7 @@ impl SharedMemory {
         self.cells[cell].fetch_add(amount, Ordering::SeqCst);
     }
 
-    /// Empties the `kong` dictionary, all but the request counters.
+    /// Empties the `kong` dictionary: the build counters, the drain state and the pids.
     pub fn flush(self) {
         for cell in [ROUTER_BUILDS, ITERATOR_BUILDS, DRAINING]
             .into_iter()

@@ -191,6 +191,7 @@ fn check_entry_type(entry: &Entry, name: &str) -> Result<(), Fault> {
         TYPE_DIRECTORY if is_directory => {}
         TYPE_UNSET | TYPE_FILE => {}
         TYPE_SYMLINK if !is_directory && entry.size <= MAX_TARGET => {}
+        // The mode disagrees with the name's final slash, or the content is too long for a link.
         TYPE_DIRECTORY | TYPE_SYMLINK => {
             return Err(corrupt(format!("{name} has two contradicting types")));
         }
@@ -229,6 +230,7 @@ fn unpack<R: io::BufRead>(
         }
     };
 
+    // `read_content` has already rejected content that is too long.
     if unpacked_size < entry.size || crc != entry.crc {
         return Err(corrupt(format!("{name} has a wrong checksum or size")));
     }

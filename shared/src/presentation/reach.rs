@@ -95,7 +95,8 @@ impl<'a> Reach<'a> {
         !self.is_missing_somewhere() && self.unknown == 0
     }
 
-    /// The plugin's stage, such as `Enabled`, unless one of its nodes is down or does not report.
+    /// The stage to show. It is `degraded` if a node is down, and `unknown` if only nodes that do
+    /// not report may lack the plugin. Otherwise it is the plugin's own stage, such as `Enabled`.
     pub fn stage(&self) -> &'a str {
         if self.down > 0 {
             "degraded"

@@ -3,7 +3,7 @@
 //!
 //! The agent appends samples to a [`Timeline`], a sequence of [`Slice`]s without gaps. Slices are
 //! merged as they age, so a day fits in a few kilobytes. The last seconds keep their full
-//! resolution, as do the seconds before the last reload. A reload always begins a slice.
+//! resolution, as do the seconds before the last reload. A recent reload always begins a slice.
 //!
 //! A slice stores only its length. Readers query a [`History`], which puts the slices on the
 //! reader's own clock.
@@ -141,6 +141,7 @@ impl Slice {
             .into_iter()
             .chain(next.least_in_flight)
             .min();
+        // A reload older than the last `EXACT_RELOADS` moves to the start of the merged slice.
         self.is_reload |= next.is_reload;
         self.memory = next.memory;
         self.has_old_workers = next.has_old_workers;
@@ -256,7 +257,7 @@ impl<'a> History<'a> {
         })
     }
 
-    /// The slices whose middle lies in `times`, newest first.
+    /// The slices whose middle lies in `times` or exactly at its end, newest first.
     pub fn within(self, times: Range<Timestamp>) -> impl Iterator<Item = &'a Slice> {
         self.spans()
             .map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice))

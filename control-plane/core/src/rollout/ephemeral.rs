@@ -116,7 +116,8 @@ fn may_still_write_to_kong(
     now: Timestamp,
     node: &NodeId,
 ) -> bool {
-    // The former leader may have renewed the lease just before this one took over.
+    // Wait for both leases: the one that this leader knows of (`busy_until`), and one that the
+    // former leader may have renewed just before this one took over.
     let inherited_lease_end = fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS);
     let lease_end = fleet.busy_until(node).max(inherited_lease_end);
     is_applier(state, node) && now < lease_end
@@ -234,8 +235,8 @@ fn find_no_nodes_failure(state: &ClusterState, operation: &Operation) -> Option<
     if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }
-    // A target node that is still there, and is not leaving, must have failed or been excused. No
-    // scheduler replaces a running pod, so waiting for a new node could last for ever.
+    // No node can verify the release, so a target that is still there has failed or was excused.
+    // No scheduler replaces a running pod, so waiting for a new node could last for ever.
     let has_remaining_target = state
         .staying_nodes_of(&operation.group)
         .any(|(node, _)| operation.target.includes(node));

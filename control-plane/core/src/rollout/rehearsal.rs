@@ -80,8 +80,8 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
         let report = rehearsal_in(round, step)?.report()?;
         describe_failure(&operation.plugin, report)?
     };
-    let awaits_verdicts = step.has_open_nodes();
-    if awaits_verdicts {
+    // The rollback waits until every node of the step has its verdict.
+    if step.has_open_nodes() {
         return None;
     }
     let failed_node = None;
@@ -154,7 +154,8 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     if rehearsal.report().is_some() {
         return WaveGate::Pass;
     }
-    // The chosen node has finished its preflight without a report, so none will come.
+    // A node was chosen and has not dropped out. It has its verdict like all others, so it has
+    // finished its preflight without a report, and none will come.
     if !rehearsal.needs_node(step) {
         let report =
             RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, "the node's agent sent no report");
@@ -202,6 +203,7 @@ fn find_unheard_node<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Option<&'
     remaining_nodes(step).find(|node| round.fleet.liveness(node, round.now) == Liveness::Unknown)
 }
 
+/// The nodes that could still rehearse: those that have neither failed nor been skipped.
 fn remaining_nodes(step: &Step) -> impl Iterator<Item = &NodeId> {
     step.entries()
         .filter(|(_, entry)| matches!(entry.verdict, None | Some(Verdict::Verified)))

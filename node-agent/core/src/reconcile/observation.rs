@@ -1,8 +1,9 @@
 //! What the agent knows about its node when it decides on the next action.
 //!
-//! The *proven* list of plugins is the last one that Kong was seen to run. A *link directory* has
-//! links to the files of one such list. *Hooks* are the user's commands that take the node out of
-//! its load balancer and bring it back.
+//! The *proven* list of plugins is the last one that Kong was seen to run or, after a change while
+//! Kong was down, the one that it will start with. A *link directory* has links to the files of one
+//! such list. *Hooks* are the user's commands that take the node out of its load balancer and bring
+//! it back.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -16,7 +16,7 @@ const MAX_ENTRIES_PER_PLUGIN: usize = 16;
 const MAX_ENTRIES: usize = 64;
 /// An error after so many milliseconds without one begins a new series.
 const SERIES_GAP_MS: u64 = 5_000;
-/// A series has ended after so many milliseconds without an error.
+/// If no error follows at all, the last series still counts as ongoing for this long.
 const SERIES_TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, Default)]
@@ -116,7 +116,7 @@ impl Tally {
         }
     }
 
-    /// Ends the series that have had no error for a while.
+    /// Ends the series that have had no error for a while, and dates the entries that have no time.
     pub fn expire(&mut self, now: Timestamp) {
         for error in &mut self.errors {
             match error.ongoing {

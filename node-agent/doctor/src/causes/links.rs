@@ -21,6 +21,7 @@ pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {
     }
 
     if repeats_key_other_than_plugins(cause) {
+        // The rules below go by the code, and could not tell this from a repeated `plugins`.
         return is_hidden_by_repeated_key(cause, effect);
     }
 
@@ -103,10 +104,11 @@ fn is_linked_by_subject(cause: &Finding, effect: &Finding) -> bool {
     }
 }
 
-/// Whether the text of `cause` names the subject of `effect`, if that has one. Findings about lines
-/// of kong.conf list the affected plugins in their details.
+/// Whether the text of `cause` names the subject of `effect`. Findings about lines of kong.conf
+/// list the affected plugins in their details.
 fn mentions_subject(cause: &Finding, effect: &Finding) -> bool {
     let Some(name) = effect.subject.as_deref() else {
+        // An effect without a subject may be about any plugin, so it matches every cause.
         return true;
     };
     cause.message.contains(name) || cause.details.iter().any(|detail| detail.contains(name))

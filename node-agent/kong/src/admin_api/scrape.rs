@@ -49,8 +49,8 @@ impl Scrape {
         self.extend_line(bytes);
     }
 
-    /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is
-    /// zero.
+    /// The sums. They are zero if the body had only the marker, as before the first request.
+    /// `None` if it had neither counters nor the marker, so it was not from `prometheus`.
     pub fn end(mut self) -> Option<ResponseCounters> {
         self.end_line();
         self.counts

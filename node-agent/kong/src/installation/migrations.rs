@@ -135,7 +135,11 @@ impl Migrations<'_> {
             self.ensure_up_can_run(&due)?;
             record_unfinished()?;
             let output = self.run("up", &self.environment_for_planned()).await?;
-            if has_up_failed(&output) || poller.pause().await == Err(TimedOut) {
+            if has_up_failed(&output) {
+                return Err(command_failure(&output));
+            }
+            // When the time is up, report what the last `up` has printed.
+            if poller.pause().await == Err(TimedOut) {
                 return Err(command_failure(&output));
             }
         }
@@ -151,8 +155,10 @@ impl Migrations<'_> {
         if let Some(unplanned) = describe(&due.new, |name| !is_planned(name)) {
             return Err(foreign_migrations_failure(&unplanned, "up"));
         }
+        // This also covers the pending migrations of Kong itself.
         self.ensure_kong_is_migrated(due)?;
 
+        // Kong rejects `up` while any plugin on its list has a pending migration.
         if let Some(new) = describe(&due.new, is_planned)
             && let Some(pending) = describe(&due.pending, is_planned)
         {
@@ -234,7 +240,8 @@ impl Migrations<'_> {
     }
 }
 
-/// Kong also rejects `up` if another node has just run it, which is no failure.
+/// If another node has just run `up`, the migrations are pending now. Kong then rejects this node's
+/// `up` because of them, which is no failure.
 fn has_up_failed(output: &CommandOutput) -> bool {
     let has_run_elsewhere = output
         .error_message()

@@ -32,8 +32,8 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    /// Reads terms that one operator joins. A mix of `&&` and `||` without parentheses is left to
-    /// Kong.
+    /// Reads terms that one operator joins. A mix of `&&` and `||` without parentheses leaves text
+    /// unread, which makes the whole expression [`Condition::Unknown`].
     fn read_chain(&mut self, depth: usize) -> Option<Condition> {
         let mut terms = vec![self.read_term(depth)?];
         let is_any = self.rest.trim_start().starts_with("||");

@@ -78,8 +78,8 @@ impl Kong {
         .map_err(ReloadFailure::into_failure)
     }
 
-    /// Whether the agent's own restart may have left Kong down: either the new configuration did
-    /// not start, or the agent ended during the restart.
+    /// Whether the failed change may have stopped Kong in order to restart it. The rollback starts
+    /// Kong only then, and not if others have stopped it.
     fn may_be_down_from_own_restart(&self) -> bool {
         let restarts_for_every_change = self.must_restart();
         restarts_for_every_change || self.state_file.snapshot().stopped_by_us()
@@ -96,6 +96,7 @@ impl Kong {
         let check = self.check_posted_config_allows(prepared, names, if_admin_api_is_broken);
         match check.await {
             Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
+            // If the configuration cannot be read, the files are restored all the same.
             _ => Ok(()),
         }
     }
@@ -108,6 +109,8 @@ impl Kong {
         names: &[String],
     ) -> Result<(), Failure> {
         let tree = self.running_processes()?;
+        // `check_posted_config_survives` has ignored a configuration that cannot be read. The
+        // reload must not, so check again. Only a 5xx of the Admin API is still ignored.
         self.check_posted_config_allows(prepared, names, IfBroken::Reload)
             .await?;
         let check = self.check_used_plugins_are_listed(prepared, &tree, names);

@@ -7,7 +7,8 @@
 //!    missing licence, rule 3 applies instead.
 //! 2. The parse check passes, and no boot check is required: the list passes.
 //! 3. Memory or a licence is missing: the parse check decides, and the result says so.
-//! 4. The boot check decides. A failing `init_worker` counts only with [`Rigor::StrictBoot`].
+//! 4. The boot check decides. A failing `init_worker` counts only with [`Rigor::StrictBoot`], or if
+//!    the parse check has rejected the plugins too.
 //!
 //! To save time, a required boot check may run before or beside the parse check ([`CheckOrder`]).
 
@@ -111,6 +112,7 @@ impl PreflightRunner<'_> {
         }
 
         let available = memory::available();
+        // Only the parse check reads the declarative file.
         let is_parse_required = self.declarative_file.is_some();
         let has_memory_for_one = available > self.launcher.required_memory;
         let has_memory_for_both = available / 2 > self.launcher.required_memory;

@@ -44,6 +44,8 @@ impl ConfigWorker {
         diff: &RoundDiff,
     ) -> Result<(RoundOutcome, Refusals), Failure> {
         let changes_entities = !writes.is_empty() && !task.held;
+        // The file may need an edit although the running Kong has the right entities. Only a change
+        // of those entities counts as `RoundOutcome::Wrote`.
         let edit = find_permitted_edit(task, diff);
 
         // The *window* is the time in which this node may write. It closes for good if the lease

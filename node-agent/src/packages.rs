@@ -86,7 +86,8 @@ impl Packages {
         })
     }
 
-    /// Opens the Lua directory of an agent.
+    /// Opens the Lua directory of an agent. If the directory has moved, copies the releases over
+    /// from `former_lua_dir`.
     ///
     /// # Errors
     /// `LUA_DIR`.
@@ -188,7 +189,8 @@ impl Packages {
         }
     }
 
-    /// The plugin's own directory that Kong loads; `None` if that is a missing staged directory.
+    /// The plugin's own directory that Kong loads. In a shared tree, it need not exist yet.
+    /// Otherwise it is the staged directory, or `None` if that is missing.
     fn placed_dir(&self, plugin: &PluginName, placement: &Placement) -> Option<PathBuf> {
         match placement.method.shared_tree() {
             Some(tree) => Some(self.tree(plugin, tree).dir()),

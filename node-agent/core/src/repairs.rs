@@ -88,7 +88,8 @@ impl Repairs {
     }
 
     /// Adds the reloads of the repair that has just ended, if there was one. A repair during which
-    /// Kong lost its database could not succeed, so it does not count.
+    /// Kong lost its database could not succeed, so it does not count. One that began during the
+    /// outage does count, so that the limit also holds in a long outage.
     fn count_reloads_of_last_repair(&mut self, observed: &NodeObservation) {
         let kong = &observed.kong;
         let lacks_database = kong

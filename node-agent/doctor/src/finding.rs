@@ -108,7 +108,7 @@ impl Repair {
         Self::Lines(vec![LineEdit::replace(number, text)])
     }
 
-    /// Whether the repair works only if Kong's settings are in a file.
+    /// Whether the repair needs a kong.conf: to load it, or to run `kong migrations` with it.
     pub(crate) fn needs_file(&self) -> bool {
         self.loads() || *self == Self::Migrate
     }

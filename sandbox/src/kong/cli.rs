@@ -146,7 +146,8 @@ pub fn main(words: Vec<String>) -> ExitCode {
     report(outcome)
 }
 
-/// The command with this name, if the simulated version has it.
+/// The command with this name, if the simulated version has it. `roar` and `vault` appear in
+/// [`USAGE`] as in Kong's, but are not imitated.
 fn find_command(verb: &str) -> Option<Command> {
     let command: Command = match verb {
         "check" => commands::check,

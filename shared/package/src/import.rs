@@ -122,6 +122,7 @@ fn trust_version_of_unread_rockspec(sources: &mut Sources) {
     if let Outcome::Plugin(chosen) = &mut sources.outcome
         && let Some(version) = &mut chosen.version
     {
+        // Without this flag, the version counts as that of a rockspec that is merely nearby.
         version.lists_plugin = true;
     }
 }

@@ -156,8 +156,8 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
         return None;
     }
     match operation.current_step() {
-        // An undo is re-creating entities, and the node needs the plugin for them. It shares the
-        // grant of the *applier*, the node that writes the entities.
+        // This install undoes a removal, and is re-creating entities that need the plugin. The node
+        // shares the grant of the *applier*, the node that writes the entities.
         Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
         // All steps are over, so the group is about to have the release. An ephemeral node, such as
         // a pod, that arrives now must not drop it. Only such nodes have an `arrival_grant`.

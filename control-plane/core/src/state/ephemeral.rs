@@ -12,8 +12,8 @@
 //! state. Operations continue without it (they *excuse* it), and the plugins that they remove
 //! become its leftovers. To take part again, it has to arrive again.
 //!
-//! A silent node is also *absent* if it has probably ended, or is still starting. An operation
-//! lists such a node as excused too, but still counts as a complete success.
+//! A silent node is also *absent* if it has probably ended, or is still starting. An operation that
+//! misses only absent nodes is a complete success; any other silent node makes it a partial one.
 //!
 //! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow
 //! with every pod, and pods would push the changes of people out of the audit log.

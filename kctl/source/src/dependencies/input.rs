@@ -24,7 +24,8 @@ pub(super) struct SolverInput {
     pub command_rocks: Vec<(String, Provider)>,
     /// The version that the command packs of each plugin, by the name that it will have in Kong.
     pub version_by_plugin: BTreeMap<String, String>,
-    /// A source has Lua files beside its plugin, which may be copies of modules of Kong.
+    /// A source may bring Lua modules beside its plugin: as files, in libraries, or from a build.
+    /// They could be copies of Kong's own modules.
     pub has_modules: bool,
     /// The first dependency that cannot be read. It matters only if kctl resolves them.
     pub parse_error: Option<Fault>,
@@ -58,8 +59,9 @@ impl FetchedSources {
             },
         };
 
-        let reads_own_rockspec = self.reads_own_rockspec(plugin, needs_build);
-        if reads_own_rockspec && let Some(own) = self.add_command_rock(&plugin.path, input) {
+        // For a rock or a source that needs a build, the rockspec replaces that declaration.
+        let prefers_own_rockspec = self.prefers_own_rockspec(plugin, needs_build);
+        if prefers_own_rockspec && let Some(own) = self.add_command_rock(&plugin.path, input) {
             root = own;
         }
         let library_paths = &plugin.dependencies;
@@ -67,7 +69,7 @@ impl FetchedSources {
             let Some(library) = self.add_command_rock(library_path, input) else {
                 continue;
             };
-            let is_plugin_named_twice = reads_own_rockspec && *library_path == plugin.path;
+            let is_plugin_named_twice = prefers_own_rockspec && *library_path == plugin.path;
             if is_plugin_named_twice {
                 // Appending would list the plugin's own requirements twice.
                 root.required_rocks = library.required_rocks;
@@ -86,7 +88,7 @@ impl FetchedSources {
 
     /// Whether to take the dependencies straight from the source's rockspec. By default they come
     /// from the loaded plugin, because a directory may have the rockspecs of other plugins too.
-    fn reads_own_rockspec(&self, plugin: &Source, needs_build: bool) -> bool {
+    fn prefers_own_rockspec(&self, plugin: &Source, needs_build: bool) -> bool {
         if self.options.load.ignore_rockspec {
             return false;
         }

@@ -118,7 +118,8 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             }
         }
 
-        // With the message as its key, the throttle prints each message at most once.
+        // The condition `LEAVING` says what the node waits for. `IN_PROGRESS` makes that an
+        // ordinary wait: the throttle prints each message at most once, and only after a silence.
         let no_blocking_node = "";
         if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
             && throttle.should_print(&condition.message, &Code::IN_PROGRESS, no_blocking_node)

@@ -52,7 +52,8 @@ impl Kong {
         Some(self.working_dir().join(file))
     }
 
-    /// The plugins in the declarative file; `None` without one. Reads it only if it has changed.
+    /// The plugins in the declarative file, or the failure to read them; `None` without such a
+    /// file. Reads the file only if its modification time or size has changed.
     pub(crate) fn cached_declared_names(&self, prepared: &KongEnv) -> Option<Names> {
         let metadata = fs::metadata(self.declarative_file_path(prepared)?).ok();
         let stamp = metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len())));
@@ -71,6 +72,7 @@ impl Kong {
     }
 
     fn read_declared_names(&self, prepared: &KongEnv) -> Result<BTreeSet<String>, Failure> {
+        // `place` names the source of the text in error messages.
         let Some((text, place)) = self.read_declared_text(prepared)? else {
             return Ok(BTreeSet::new());
         };
@@ -275,7 +277,8 @@ impl Configurations for Kong {
         if !rejections.is_empty() {
             return Ok(rejections);
         }
-        // The agent caches the Admin API's root (`GET /`) for the loaded text. Keep it valid.
+        // The agent caches Kong's answer to `GET /` under the hash of the loaded text. Adapt that
+        // answer to the new text if possible, which saves asking again.
         self.carry_root_over(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;

@@ -21,7 +21,7 @@ struct Token {
     name: String,
     span: Range<usize>,
     /// Place of the comma after it, or the end of the value.
-    end: usize,
+    separator_at: usize,
 }
 
 /// Splits the value of `entry` at its commas.
@@ -38,7 +38,11 @@ fn tokenize(conf: &KongConf, entry: &Entry) -> Vec<Token> {
         let text = grammar::trim(&joined[start..end]);
         let span = start + text.start..start + text.end;
         let name = String::from_utf8_lossy(&grammar::unescape(&joined[span.clone()])).into_owned();
-        tokens.push(Token { name, span, end });
+        tokens.push(Token {
+            name,
+            span,
+            separator_at: end,
+        });
         if end == entry.value_range.end {
             return tokens;
         }
@@ -247,7 +251,7 @@ impl LineEdit<'_> {
                 ranges.push(previous.span.end..token.span.end);
             } else {
                 let next = self.tokens.get(i + 1);
-                let end = next.map_or(token.end, |next| next.span.start);
+                let end = next.map_or(token.separator_at, |next| next.span.start);
                 ranges.push(token.span.start..end);
             }
         }

@@ -70,13 +70,13 @@ impl<'a> Index<'a> {
 
     /// The id of the object that `text` means: a name or an id; for consumers a username, an id or
     /// a custom id.
-    pub fn find(&self, part: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
-        let Some(names) = self.names_by_kind.get(&part) else {
+    pub fn find(&self, kind: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
+        let Some(names) = self.names_by_kind.get(&kind) else {
             return Err(ResolveError::Unknown);
         };
         let mut matches: BTreeSet<&str> = names.ids_of(text).iter().copied().collect();
         matches.extend(names.find_id(text));
-        if matches.is_empty() && part == ScopeKind::Consumer {
+        if matches.is_empty() && kind == ScopeKind::Consumer {
             let custom_id = text.strip_prefix(CUSTOM_ID).unwrap_or(text);
             matches.extend(self.custom_ids.ids_of(custom_id));
         }
@@ -89,10 +89,10 @@ impl<'a> Index<'a> {
     }
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
-    pub fn reference(&self, part: ScopeKind, id: &str) -> String {
-        if let Some(names) = self.names_by_kind.get(&part)
+    pub fn reference(&self, kind: ScopeKind, id: &str) -> String {
+        if let Some(names) = self.names_by_kind.get(&kind)
             && let Some(name) = names.name_of(id)
-            && self.find(part, name) == Ok(id)
+            && self.find(kind, name) == Ok(id)
         {
             return name.to_owned();
         }
@@ -101,10 +101,10 @@ impl<'a> Index<'a> {
 
     /// Replaces each reference by its object's id. One that cannot be resolved stays unchanged.
     pub fn resolve_ids(&self, scope: &Scope) -> Scope {
-        Scope::from_fn(|part| {
+        Scope::from_fn(|kind| {
             scope
-                .get(part)
-                .map(|text| self.find(part, text).unwrap_or(text).to_owned())
+                .get(kind)
+                .map(|text| self.find(kind, text).unwrap_or(text).to_owned())
         })
     }
 
@@ -112,10 +112,10 @@ impl<'a> Index<'a> {
     /// from node to node and from load to load.
     pub fn to_portable(&self, scope: &Scope) -> Scope {
         let ids = self.resolve_ids(scope);
-        Scope::from_fn(|part| {
-            let reference = self.reference(part, ids.get(part)?);
+        Scope::from_fn(|kind| {
+            let reference = self.reference(kind, ids.get(kind)?);
             // For a consumer without a username, `reference` is still its id. Prefer its custom id.
-            if part == ScopeKind::Consumer
+            if kind == ScopeKind::Consumer
                 && let Some(custom_id) = self.custom_ids.name_of(&reference)
             {
                 return Some(by_custom_id(custom_id));
@@ -240,9 +240,9 @@ mod tests {
     fn the_protocols_are_those_of_the_route_or_of_all_routes_of_the_service() {
         let objects = objects();
         let index = Index::new(&objects);
-        let scope = |part, id: &str| {
+        let scope = |kind, id: &str| {
             let mut scope = Scope::default();
-            scope.set(part, Some(id.to_owned()));
+            scope.set(kind, Some(id.to_owned()));
             index.protocols(&scope)
         };
         let http = Some(BTreeSet::from(["http", "https"]));

@@ -54,7 +54,8 @@ pub(super) fn find_rockspec<'r>(
     }
 }
 
-/// `ROCKSPEC_UNREAD` only means that this process has no Lua interpreter to evaluate the file.
+/// Whether the error is a defect of the rockspec. `ROCKSPEC_UNREAD` is none: it only means that
+/// this process has no Lua interpreter to evaluate the file.
 fn is_rockspec_at_fault(error: &Fault) -> bool {
     error.code != Code::ROCKSPEC_UNREAD
 }
@@ -111,6 +112,7 @@ pub(super) fn explain_empty_rockspec(spec: &Rockspec) -> Fault {
         return refusal.clone();
     }
 
+    // No listed plugin was found, so name the first listed file as an example of what is missing.
     let first_plugin = spec.plugins().next();
     let first_file = first_plugin.and_then(|name| spec.files(name).next());
     match first_file {

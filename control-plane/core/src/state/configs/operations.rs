@@ -24,7 +24,7 @@ use crate::state::history::Revision as HistoryEntry;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, StepKind};
 
-/// The plugins of the newest revision whose configurations must be left alone.
+/// The plugins of the newest revision whose configurations are suspended or outdated.
 pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String> {
     let Some(newest) = group.configs.newest() else {
         return BTreeSet::new();
@@ -170,6 +170,8 @@ fn has_loaded_older_release(operation: &Operation) -> bool {
 /// which fields are new. Otherwise they would take those for changes that others made in Kong.
 fn find_replaced_release(group: &Group, operation: &Operation) -> Option<Digest> {
     match operation.kind {
+        // Of removals and installs, `can_affect_configs` admits only an aborted removal and the
+        // undo of one. In both, the configurations date from the removed release.
         OperationKind::Remove => Some(operation.release),
         OperationKind::Install => {
             let undone_removal = group.history.get(&operation.plugin)?.last()?;

@@ -24,8 +24,8 @@ impl Target<'_> {
         Ok(decoded)
     }
 
-    /// Refuses the write on a node without a database, which Kong does after it has validated the
-    /// entity. `key` is that of the path, if it names an entity.
+    /// Refuses the write on a node without a database. Handlers call it late, because Kong reports
+    /// an invalid entity first. `key` is that of the path, if it names an entity.
     fn ensure_writable(&self, verb: &str, key: Option<&str>) -> Result<(), ApiError> {
         if self.node.store().is_writable() {
             return Ok(());

@@ -101,7 +101,8 @@ fn compile(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
     Ok(regex)
 }
 
-/// The captures by position and by name. A group that did not match is `false`, as in `ngx.re`.
+/// The captures by position and by name. A group that did not match is `false` at its position, as
+/// in `ngx.re`, and has no entry under its name.
 fn captures_table(lua: &Lua, regex: &Regex, captures: &Captures<'_>) -> Result<Table> {
     let table = lua.create_table()?;
     for (index, capture) in captures.iter().enumerate() {

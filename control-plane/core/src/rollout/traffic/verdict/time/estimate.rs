@@ -24,17 +24,20 @@ const SILENCE_MS: u64 = 1_500;
 
 /// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure
 /// it.
+///
+/// It subtracts the lowest reading of the whole period: the most connections that can have stayed
+/// open throughout. [`estimate_long_lived_connections`] would describe only the last seconds.
 pub fn estimate_latency_ms(node: History<'_>, from: Timestamp) -> Option<f64> {
     let counts = node.since(from);
     if !is_measured(counts) {
         return None;
     }
-    let long_lived_connections = if has_lost_long_lived_connections(node, from) {
+    let always_in_flight = if has_lost_long_lived_connections(node, from) {
         0.0
     } else {
         find_lowest_reading(node, from.minus_ms(JUST_BEFORE_MS))
     };
-    Some(latency_ms(counts, long_lived_connections))
+    Some(latency_ms(counts, always_in_flight))
 }
 
 /// Whether the agent got a reading, or at least waited for one.

@@ -65,6 +65,8 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
     let container = Container::read(command_line, options)?;
 
     let is_kong_running = ProcessTree::of(&container.prefix).is_some();
+    // Locking fails while another `run` uses the directory. That is an error, except for a job
+    // beside a running Kong.
     let lock = container.directory.lock();
     let is_inside_running_node = lock.is_err() && is_kong_running;
     if is_inside_running_node && !container.is_node {

@@ -73,7 +73,7 @@ pub(super) fn install_revision(
         return Ok(Decision::Satisfied);
     }
 
-    // Installing over another release is an upgrade.
+    // Any change of an installed plugin is an upgrade, even one of only its method or target.
     if let Some(plugin_record) = plugin_record
         && let Some(previous) = previous
         && let Some(installed) = state.releases.get(&previous.release)
@@ -229,8 +229,8 @@ fn choose_method(
         return Ok(Method::default());
     };
 
-    // Files that were already on the nodes belong to one release; kctl has to bring any other
-    // release itself.
+    // `path` without a directory uses the files on each node's own Lua path. Those are the
+    // previous release, so kctl has to bring any other release itself.
     let uses_existing_files = *previous.method == Method::Path { dir: None };
     if uses_existing_files && previous.release != *release {
         return Ok(Method::default());

@@ -119,7 +119,7 @@ pub enum AgentRequest {
 pub struct SessionHandle {
     pub node: NodeId,
     id: u64,
-    /// Cancelled when another stream replaces this one.
+    /// Cancelled when another stream replaces this one, or when the inventory is reset.
     pub replaced: CancellationToken,
 }
 
@@ -147,7 +147,7 @@ impl Inventory {
         self.changed.send_modify(|n| *n += 1);
     }
 
-    /// Forgets everything: a new leader knows only what agents report to it.
+    /// Ends all sessions and forgets all reports: a new leader knows only what agents report to it.
     pub fn reset(&self, now: Timestamp) {
         let mut inner = self.lock();
         for (_, session) in std::mem::take(&mut inner.sessions) {

@@ -135,6 +135,7 @@ fn has_unit_with_wrong_user(machine: &Machine, account: Account) -> bool {
         // This plan writes the unit, which then names the system user.
         None => account != Account::SystemUser,
         // The unit of the release archive names no user, because an archive cannot create one.
+        // It runs as root, so only the system user needs a drop-in.
         Some(unit) if unit.user.is_empty() => account == Account::SystemUser,
         // A unit that names a user keeps it.
         Some(_) => false,

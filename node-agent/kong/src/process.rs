@@ -338,7 +338,7 @@ pub fn credentials(pid: i32) -> Option<(u32, Vec<u32>)> {
     Some((status.euid, groups))
 }
 
-/// Soft limit on open files of a process.
+/// Soft limit on open files of a process; `None` if it is unlimited or cannot be read.
 pub fn open_files_limit(pid: i32) -> Option<u64> {
     match Process::new(pid)
         .ok()?

@@ -189,6 +189,7 @@ fn check_request(request: &Request) -> Result<(), Fault> {
         )
         .hint("kctl dev --help"));
     }
+    // Only the error matters here: reject an unknown version before any file is written.
     stand_in_name(request.kong_version.as_deref())?;
     if dir.join("plan.json").exists() {
         return Err(Fault::new(

@@ -125,9 +125,9 @@ fn find_operation_ahead<'a>(round: &PlanningRound<'a>) -> Option<&'a Operation> 
         .find(|other| other.id == task.operation && other.id != round.operation.id)
 }
 
-/// Returns the wait for a scan that began after the last node dropped the plugin, and found no
-/// entity. The applier got a new grant at that moment, so any scan under its current grant is late
-/// enough.
+/// Checks that a scan has found no entity since the last node dropped the plugin. Returns `None` if
+/// so, and otherwise the reason to wait. The applier got a new grant when that node dropped the
+/// plugin, so any scan under its current grant is late enough.
 pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
     let scan = applier_report(round).map(|(scan, _)| scan);
     let is_scan_clean = scan.is_some_and(|scan| scan.entities.is_empty() && scan.waiting.is_none());
@@ -162,6 +162,7 @@ pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> O
 /// Their Kong control plane had lost the plugin before this removal could begin. Either it is in
 /// another group, or a person has confirmed this with `--configs-gone`.
 fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
+    // Ignore the ephemeral nodes that have stopped reporting: operations go on without them.
     let nodes = round.state.nodes_of(&round.operation.group);
     let mut nodes = nodes
         .filter(|(_, node)| node.silent_since().is_none())

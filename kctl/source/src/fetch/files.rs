@@ -139,7 +139,8 @@ impl FetchedSources {
         let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
         let release_info = if is_plugin {
             Some(PublishedRock {
-                // The origin is the rocks server on which a rock was found by its name.
+                // Only a rock that was found by its name on a rocks server has an origin. This one
+                // was given as a file.
                 origin: None,
                 ..rock.published()
             })

@@ -119,7 +119,8 @@ fn merge_custom_plugins(kong_conf: &KongConf, key: &str) -> Option<String> {
     }
 
     let plugins = kong_conf.get(key);
-    // The names that `key` must list once the setting `custom_plugins` is gone.
+    // Despite "without", the result has the names of both lists: it is what `key` must list once
+    // the setting `custom_plugins` is gone.
     let names = names_without_custom_plugins(plugins.as_deref(), &custom);
     // The default list has one name, `bundled`.
     let former_count = plugins

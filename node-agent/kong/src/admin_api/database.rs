@@ -226,6 +226,7 @@ impl AdminApi {
     async fn wait_for_outage(&self, database: &Database) -> Option<Failure> {
         // While the database hangs, `/status` still succeeds if Kong has a pooled connection left.
         // Each request uses one up, so keep asking.
+        // This is no busy loop, because each watch sleeps first.
         while self.watch_for_hang(database).await.is_ok() {}
         database.last_outage.ongoing()
     }

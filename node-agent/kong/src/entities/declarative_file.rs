@@ -93,7 +93,8 @@ impl DeclarativeFile {
             .map_err(|e| self.not_written(&e.into()))
     }
 
-    /// The file's path for messages, with its target if it is a link.
+    /// The file's path for messages, with its target if it is a link. It is only text, unlike a
+    /// [`Place`], which is a name in an open directory.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
             format!(

@@ -164,6 +164,7 @@ pub fn blames_upstream(entry: &Entry<'_>) -> bool {
     if entry.level != Level::Error || !entry.is_about_request() {
         return false;
     }
+    // Of the messages from Lua, only Kong's own about a failed DNS lookup counts.
     if let Some(lua) = entry.parse_ngx_log() {
         return matches!(lua.file, "init.lua" | "balancer.lua")
             && lua.text.starts_with(phrases::DNS_FAILED);

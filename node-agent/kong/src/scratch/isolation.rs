@@ -220,6 +220,7 @@ impl Isolation<'_> {
             _ if names_directory(name) => self.move_directory(directive),
             // Deleting the head of a block would leave its closing brace behind.
             _ if is_block => Rewrite::Keep,
+            // The name alone is a guess: `lua_capture_error_log 1m` names no file, and stays.
             _ if names_external_resource(name) && has_path_or_address(directive) => Rewrite::Delete,
             _ => Rewrite::Keep,
         }
@@ -265,6 +266,7 @@ impl Isolation<'_> {
             }
             // The stream listener has no headers for a secret, but it has no routes either.
             Entrance::Ports(listeners, _) if address == listeners.stream => Rewrite::Keep,
+            // The scratch Kong's other listeners: sockets in its prefix, and the entrance itself.
             _ if is_own_socket || address == self.entrance.address() => Rewrite::Keep,
             _ => Rewrite::Delete,
         }

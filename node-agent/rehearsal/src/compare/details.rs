@@ -18,7 +18,8 @@ enum Edit {
     Changed,
 }
 
-/// Returns the changes that show in every round, that is, each time that the request was sent.
+/// Returns the changes that show in every *round*: one sending of the request to both releases.
+/// Rounds with different outcomes are skipped, because their details cannot be compared.
 pub(super) fn compare(upgrade: &Upgrade<'_>, rounds: &[Round<'_>]) -> Vec<Change> {
     let mut changes_by_round = rounds
         .iter()
@@ -76,8 +77,9 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) ->
         Part::Address | Part::Method | Part::Path => updated == new,
         // These may list the fields of a Lua table, whose order differs in each process.
         Part::QueryArgument(_) | Part::Header(_) | Part::Body(_) => {
-            let new_words = sort_words(new);
-            sort_words(former) == new_words || sort_words(&updated) == new_words
+            let new_fields = sort_fields(new);
+            // Try the original too: text that merely looks like the version stays as it was.
+            sort_fields(former) == new_fields || sort_fields(&updated) == new_fields
         }
     }
 }
@@ -95,13 +97,13 @@ fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
     updated
 }
 
-fn sort_words(text: &str) -> Vec<&str> {
-    let mut words: Vec<_> = text
+fn sort_fields(text: &str) -> Vec<&str> {
+    let mut fields: Vec<_> = text
         .split([',', ';', '&', '{', '}', '\n'])
         .map(str::trim)
         .collect();
-    words.sort_unstable();
-    words
+    fields.sort_unstable();
+    fields
 }
 
 fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {

@@ -108,6 +108,7 @@ fn is_linked_copy(tree: &Tree, folder: &str, bare_folders: &[&str], others: &[Ca
             .iter()
             .any(|link| is_at_or_above(link, folder))
     };
+    // A plugin of a rockspec or of `kong/plugins` wins, whichever of the two is the link.
     let copies_other_layout = others.iter().any(|other| {
         (is_linked(folder) || is_linked(&other.folder))
             && have_same_files(tree, folder, &other.folder)

@@ -242,7 +242,7 @@ impl Operation {
         self.kind == OperationKind::Remove && self.error.as_ref().is_some_and(is_harm)
     }
 
-    /// Whether the removal has not searched for entities yet.
+    /// Whether a removal has done nothing yet: no applier, no finished step, no recorded entity.
     pub fn is_untouched(&self) -> bool {
         self.applier.is_none() && self.cursor == 0 && self.entities.is_empty()
     }
@@ -276,6 +276,7 @@ impl Operation {
             return None;
         }
         match step.kind {
+            // A `Purge` gets here only while it is the next step, and has not started.
             StepKind::Detach | StepKind::Disable | StepKind::Purge => Some(EntityWork::Detach),
             _ => None,
         }

@@ -66,9 +66,11 @@ pub(super) async fn prepare_instance_upgrade(
         .hint("choose another name, or add --replace to replace it"))
 }
 
-/// With `--as` and without `--priority`, gives the plugin the priority that the installed instance
-/// was given. Otherwise an upgrade would change the order of plugins. A plugin in Go keeps
-/// its given arguments too.
+/// Carries the installed release's `--priority` over, unless the command gives a new one. Otherwise
+/// an upgrade would change the order of plugins.
+///
+/// - A plugin in Go always inherits it, together with the other options of its server.
+/// - A plugin in Lua inherits it only with `--as`. Without, `warn_of_lost_priority` warns.
 pub fn keep_priority(
     source: &Source,
     loaded: LoadedPackage,
@@ -163,6 +165,7 @@ fn find_option_change(
                 difference: "another priority",
             })
         }
+        // A plugin in Go has its options, including the priority, in `SERVER_FILE`.
         None if have_same_executables(package, other) => Some(OptionChange {
             suffix: format!("server.{}", package.digest().short()),
             difference: "other options or data",

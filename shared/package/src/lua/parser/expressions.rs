@@ -205,6 +205,7 @@ impl<'a> Parser<'a, '_> {
         let kind = match self.program.kind(key) {
             Kind::Text(_) => Kind::Member {
                 table,
+                // The token just read is the literal. Strip its quotes, or its `[[` and `]]`.
                 name: self.peek(-1).trim_matches(['"', '\'', '[', ']']),
                 access: Access::Read,
                 is_quoted: true,

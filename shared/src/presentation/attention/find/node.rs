@@ -111,6 +111,8 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
     items
 }
 
+/// Whether a condition is left to `node.errors`. `PLUGIN_THROWS` always is, so it is shown only
+/// while an error is ongoing. Another code is left out only if an ongoing error has it too.
 fn is_covered_by_errors(node: &NodeView, code: &Code) -> bool {
     *code == Code::PLUGIN_THROWS || ongoing_errors(node).any(|error| code_of(error) == *code)
 }

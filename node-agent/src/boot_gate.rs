@@ -198,7 +198,7 @@ fn choose_spec_timeout(options: &BootGateOptions, record: &LedgerState) -> Durat
     // If the ledger records a start from the fallback, an earlier container of the same pod has
     // already waited for a member in vain.
     let has_waited = options.fallback.is_some() && record.fallback.is_some();
-    // A decommissioned node gets no answer. It only checks whether the decommission was cancelled.
+    // A decommissioned node gets a spec only if the decommission was cancelled, so it asks briefly.
     if is_decommissioned(record) || has_waited {
         options.wait.min(SHORT_WAIT)
     } else {

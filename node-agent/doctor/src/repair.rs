@@ -6,7 +6,7 @@
 //! 3. Make all edits of kong.conf in memory, and test the result in a temporary (*scratch*) Kong.
 //! 4. Write the file and reload. If the real Kong rejects it, restore the previous file.
 //!
-//! Repairs delete nothing but a stale pid file, change no entities and start no Kong.
+//! Repairs delete nothing but a stale pid file, change no entities, and leave a stopped Kong down.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod direct;
@@ -309,7 +309,8 @@ impl<'a> Repairer<'a> {
     }
 }
 
-/// The folder for copies of kong.conf: the agent's own, or one in the user's state directory.
+/// The folder for copies of kong.conf: the agent's own if root runs this, else one in the user's
+/// state directory, else a temporary one.
 #[expect(
     clippy::disallowed_methods,
     reason = "the variable only chooses a directory"

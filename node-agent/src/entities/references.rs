@@ -17,7 +17,7 @@ use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Entity, Failure};
 use tokio::sync::Semaphore;
 
-/// Time limit for an answer; the control plane waits no longer.
+/// Time limit for listing the entities, including the wait for another request to end.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit for looking up names. Objects without a name are shown by their id.
 const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

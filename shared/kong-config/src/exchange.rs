@@ -78,8 +78,8 @@ pub fn row_digest(row: &Value) -> u64 {
 }
 
 impl KongSnapshot {
-    /// Adds a row of `GET /plugins`. To save memory, it drops the timestamps and the default
-    /// values, which are most of a row.
+    /// Adds a row of `GET /plugins`. To save memory, it drops the timestamps, the nulls and the
+    /// default values, which are most of a row.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
         let mut fields = Map::new();

@@ -71,6 +71,7 @@ impl RockContents {
                 Some(Node::File(Body::OverLimit(size))) => {
                     return Err(file_too_large(&tree_path, *size));
                 }
+                // The tree has not kept its content, as for a hidden file.
                 _ => left_out.push(installed_path),
             }
         }
@@ -103,7 +104,7 @@ impl RockContents {
         names
     }
 
-    /// The modules, unless they contain a plugin.
+    /// Returns the modules, or `NOT_A_DEPENDENCY` if they contain a plugin.
     pub(super) fn into_library_modules(self) -> Result<Vec<(String, Vec<u8>)>, Fault> {
         let Some(plugin) = self.plugins().first().map(|name| quote_name(name)) else {
             return Ok(self.modules);

@@ -127,6 +127,7 @@ fn is_archive_near_top(path: &str) -> bool {
 }
 
 /// Whether the path is below an *ignored* directory, which holds tests or vendored code.
+/// `repo/test/a.lua` is, but `test/a.lua` and `repo/kong/plugins/test/a.lua` are not.
 fn is_test_or_vendored(path: &str) -> bool {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);
@@ -162,7 +163,8 @@ impl Tree {
     }
 
     /// Whether the reader of a directory has to open this file. Readers of archives do not ask,
-    /// because they read every file to verify the archive.
+    /// because they read every file to verify the archive. An inner archive counts only inside
+    /// another archive, so a directory's reader skips it.
     pub fn should_read(path: &str) -> bool {
         Category::of(path).is_some_and(|category| category != Category::InnerArchive)
     }

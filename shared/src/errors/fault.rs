@@ -104,7 +104,7 @@ fn infer_code(status: &Status) -> Code {
 fn shorten(text: &str, limit: usize) -> String {
     let mut encoded_len = 0;
     for (offset, c) in text.char_indices() {
-        // At worst, each byte of any other character becomes `%XX`.
+        // Letters and digits stay as they are. Any other byte may become `%XX`.
         encoded_len += if c.is_ascii_alphanumeric() {
             1
         } else {

@@ -5,7 +5,7 @@
 //!
 //! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
 //!   release, and each agent deletes the files as soon as it can;
-//! - goes on without (*excuses*) nodes that are held or unreachable;
+//! - goes on without (*excuses*) held or unreachable nodes, in the steps where that is safe;
 //! - does not count stuck nodes against the limits on parallel reloads.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
@@ -78,7 +78,8 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
 fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Option<&'static str> {
     let is_held = round.state.is_held(node);
     // Undoing a removal restores the plugin's configurations. Kong cannot start with them on a node
-    // that lacks the plugin, so every node must get it first.
+    // that lacks the plugin, so every node must get it first. Among the rescues that install a
+    // release, only that undo has no `previous` release to replace.
     let undoes_removal = round.operation.previous.is_none();
     match step.kind {
         StepKind::Unstage if is_held => Some("it is held, and deletes its staged files afterwards"),

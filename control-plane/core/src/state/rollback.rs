@@ -27,7 +27,8 @@ use super::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhas
 use super::rejections::outdated;
 use super::{batch, configs, entities, interning, lifecycle, maintenance};
 
-/// Decides whether an operation that has rolled back ends as aborted or as failed.
+/// Decides whether an operation ends as aborted or as failed after its rollback. One that has
+/// nothing to undo always ends as aborted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollbackCause {
     Abort,
@@ -68,8 +69,8 @@ pub(super) fn roll_back(
 
     // The new steps must not wait for leaving or silent nodes.
     maintenance::drop_non_staying_nodes(state, id);
-    // Without steps, the operation is *finishing*: agents compare the plugin's configurations with
-    // those in Kong again. This call does nothing while steps are left.
+    // If a rollback has no steps and waits only for declarative files, the agents must compare
+    // the plugin's configurations with Kong's now. This call does nothing while steps are left.
     configs::begin_finishing(state, at, id);
     // The nodes' desired state has changed with this log entry.
     state.generation = at.index;

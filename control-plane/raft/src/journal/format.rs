@@ -3,6 +3,7 @@
 //! ```text
 //! record: body length (u32), CRC-32 (u32), pass (u64), record number (u32), body
 //! body:   for each change: key length (u32), key, value length (u32), value
+//! value:  empty for a deletion; otherwise the byte 1, then the bytes to store
 //! ```
 //!
 //! Numbers are big-endian. A *pass* is one use of a half of the journal's file. Records are
@@ -112,6 +113,7 @@ pub(super) fn read_passes(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<D
 
     let mut next_number = first_record.number;
     let mut records = read_pass(older_half, pass, &mut next_number)?;
+    // A gap in the numbers means that the older half has lost its last records.
     if parse_record(newer_half, next_pass).is_some_and(|first| first.number != next_number) {
         return Err(damage("is damaged between its halves"));
     }

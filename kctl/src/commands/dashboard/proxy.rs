@@ -203,10 +203,12 @@ fn is_same_origin(headers: &HeaderMap, host: &str) -> bool {
     if let Some(site) = header_text(headers, "sec-fetch-site") {
         return site == "same-origin";
     }
-    // `Origin` is only the fallback. The members set a referrer policy that makes browsers send
-    // `Origin: null` even for the dashboard's own forms.
+    // `Origin` is only the fallback, because the members' referrer policy makes browsers send
+    // `Origin: null` even for the dashboard's own forms. Another site can cause `null` too, so it
+    // is rejected, and the user is asked for a current browser.
     match header_text(headers, header::ORIGIN) {
         Some(origin) => origin == format!("http://{host}"),
+        // Browsers send `Origin` with a POST, so this is a program that has the session's cookie.
         None => true,
     }
 }

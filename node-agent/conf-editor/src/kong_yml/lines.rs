@@ -22,7 +22,8 @@ pub struct Item {
     pub name: String,
     /// Range of the name as written, with its quotes.
     pub name_range: Range<usize>,
-    /// Range of its whole line, with the line break, in a block list.
+    /// In a block list, the range of its whole line, with the line break. In a list in brackets,
+    /// the range from `[` to the end of the line.
     pub line: Range<usize>,
 }
 

@@ -2,7 +2,7 @@
 //! Kong, so that the agent does not repeat it.
 //!
 //! - A preflight tests the change of one plugin *alone*, or is *shared* by several changes.
-//! - It has one of two levels. `Parse` loads the plugins, and `Boot` also always starts Kong.
+//! - It is requested at one of two levels: `Parse` loads the plugins, and `Boot` also starts Kong.
 //! - Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 //!
 //! A *grant* is the position in the Raft log that allowed the node to change a plugin. An
@@ -168,7 +168,8 @@ impl Attempts {
         attempt
     }
 
-    /// Records a success after which every release needs a new preflight.
+    /// Resets the plugin's whole record: its passed preflights, and also any failure or pause. It
+    /// is called after a change for Kong's next start, which may be of another version of Kong.
     pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
         self.plugins.insert(
             plugin.clone(),

@@ -56,7 +56,7 @@ struct ForeignLink {
 #[derive(Clone, Debug)]
 pub struct Exposure {
     pub directory: PathBuf,
-    /// `None` if it belongs to root, and its mode lets others write.
+    /// `None` if root owns the directory; it is then exposed because its mode lets others write.
     pub owner: Option<Owner>,
 }
 
@@ -275,8 +275,9 @@ impl Place {
     fn open_unless_link(&self) -> io::Result<(File, Metadata)> {
         let handle = self.open_entry(&self.name)?;
         let metadata = handle.metadata()?;
-        let is_hard_link = !metadata.is_dir() && metadata.nlink() > 1 && self.exposure().is_some();
-        if metadata.is_symlink() || is_hard_link {
+        let is_exposed_hard_link =
+            !metadata.is_dir() && metadata.nlink() > 1 && self.exposure().is_some();
+        if metadata.is_symlink() || is_exposed_hard_link {
             return Err(denied(format!("{} is a link", self.real_path().display())));
         }
         Ok((handle, metadata))

@@ -1,5 +1,5 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
-//! output. Leaves no processes behind.
+//! output. A command that times out or is cancelled is killed with its process group.
 //!
 //! In a container, `kctl node-agent run` starts both Kong and the agent. Such an agent is
 //! *supervised*: its own environment and working directory are also Kong's.
@@ -305,7 +305,8 @@ impl Cli {
 /// such as 027, workers of another user could not read a new prefix.
 fn loosen_umask() {
     let usual = Mode::from_raw_mode(0o022);
-    // `umask` returns the former mask, and there is no other call that reads it.
+    // The mask can be read only by setting one. So the first call reads it, and the second sets
+    // the final value: 027 becomes 022, and 002 stays.
     let previous = umask(usual);
     umask(previous & usual);
 }

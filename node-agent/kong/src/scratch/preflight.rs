@@ -149,7 +149,8 @@ impl<'a> PreflightRunner<'a> {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
         };
-        // Testing `current` helps only if a plugin has failed to load. These codes mean otherwise.
+        // Testing `current` helps only if a plugin has failed to load. So skip it if only
+        // configurations were rejected, or if the test itself could not run.
         if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
             return Err(failure);
         }
@@ -169,8 +170,8 @@ impl<'a> PreflightRunner<'a> {
     /// A shortcut for releases that need no other plugin. It skips the bundled plugins and the
     /// system's CA certificates, which take most of a start.
     ///
-    /// Returns `Some` with a final verdict. Returns `None` if the shortcut is impossible or has
-    /// failed; the caller then runs the full [`Self::test_change`].
+    /// Returns `Some` with a final verdict. Returns `None` if the shortcut is impossible, or has
+    /// failed other than by a hang; the caller then runs the full [`Self::test_change`].
     pub async fn test_without_bundled_plugins(
         &self,
         conf: &[u8],

@@ -133,8 +133,7 @@ impl ConfigWorker {
         let outcome = self.compare_and_write(task, spec, report).await?;
         report.late = self.find_late_planes(task, spec).await?;
 
-        // Only a round that wrote nothing shows that all entities match. After a write, the next
-        // round compares again.
+        // A write makes `digest` outdated, so only a round without one lets later ones stop early.
         if outcome == RoundOutcome::WroteNothing {
             self.record_round_without_writes(task, digest, report);
         }
@@ -180,7 +179,8 @@ impl ConfigWorker {
         if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff, &remaining, set);
         }
-        // A revision that Kong shows right after the write is finished without another round.
+        // Usually the next round confirms a write. But a small edit of the declarative file is read
+        // back at once. If Kong has all of it, no difference is left, and the revision is finished.
         let has_written_revision = outcome == RoundOutcome::Wrote && remaining.write;
         if has_written_revision && self.has_kong_loaded_edit(&diff).await {
             diff.changes.clear();

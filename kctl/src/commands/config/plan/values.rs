@@ -60,6 +60,8 @@ impl Schemas {
             } else {
                 kctl_lint::read_schema(&loaded, &kong)?
             };
+            // An unchanged schema is left to Kong's validator. Only for Lua do the changed files
+            // tell whether it is unchanged.
             let keeps_schema =
                 plugin.package.runtime().is_lua() && keeps_schema_files(install, &reading);
             if !keeps_schema {
@@ -209,7 +211,8 @@ fn record_dropped_values(
         .iter()
         .flat_map(|config| list_dropped(config))
         .collect();
-    // `inherited` lacks the configurations that are replaced before the install.
+    // With `values_first`, `inherited` lacks the configurations that the files replace. The list
+    // may then be incomplete, so the install gets the permission even if it is empty.
     let may_drop_unlisted_values = install.values_first;
     if !install.dropped.is_empty() || may_drop_unlisted_values {
         options.drop_values.insert(install.plugin.clone());

@@ -13,7 +13,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Trials;
-use crate::causes::DATABASE;
+use crate::causes::DATABASE as UNUSABLE_DATABASE_CODES;
 use crate::facts::Facts;
 
 /// Exit codes of `kong migrations list`.
@@ -25,6 +25,7 @@ const MAX_QUOTED_LINES: usize = 6;
 
 impl Trials<'_> {
     /// Checks that the database answers and has all migrations. Asks the running Kong first.
+    /// If no Admin API has told which plugins are in use, also reads those from the database.
     pub(super) async fn gather_database_facts(&self, facts: &mut Facts, environment: &Environment) {
         if let Some(outage) = self.ask_kong_for_outage(facts).await {
             facts.database.trouble = Some(outage);
@@ -53,7 +54,7 @@ impl Trials<'_> {
             .database
             .trouble
             .as_ref()
-            .is_some_and(|failure| DATABASE.contains(&failure.code));
+            .is_some_and(|failure| UNUSABLE_DATABASE_CODES.contains(&failure.code));
         let has_admin_api_answered = facts.root().is_some();
         if !has_admin_api_answered && !is_database_unusable {
             facts.database.in_use = self.export_used_plugins(facts, environment).await;

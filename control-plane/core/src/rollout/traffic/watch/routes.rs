@@ -30,6 +30,7 @@ const PAUSE_REQUESTS: u64 = 30;
 /// The watch of a change's routes on one node. Times are on the leader's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteWatch<'a> {
+    /// Its `all` has every answer of the node, and `watched` those on the change's routes.
     pub node: NodeRoutes<'a>,
     /// A brief watch waits only for statuses that are on their way.
     pub length: WatchLength,
@@ -41,7 +42,7 @@ pub struct RouteWatch<'a> {
 }
 
 impl RouteWatch<'_> {
-    /// Whether the change still waits for this node. Judges the routes only if the result matters.
+    /// Whether the change still waits for this node. Suspected harm keeps the watch open too.
     pub fn is_open(self, is_harm_suspected: impl FnOnce() -> bool) -> bool {
         if self.watched_ms >= ROUTE_WATCH_MS || !self.has_traffic() {
             return false;
@@ -145,6 +146,7 @@ pub fn predict_requests(
     ms: u64,
 ) -> u64 {
     let (past, _) = series.split_at(node.node_time(changed_at));
+    // A route's silence counts only up to the node's last answer on any route.
     count_promised(past, node.last_answer_before(changed_at), ms)
 }
 

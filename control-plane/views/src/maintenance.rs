@@ -82,7 +82,7 @@ pub(super) fn add_hold_and_leaving(
             since: Some(leaving.since.to_proto()),
             drain: false,
         });
-    } else if let Some(hold) = &node.hold {
+    } else if node.hold.is_some() {
         let message =
             format!("kctl changes nothing on this node; to continue: kctl node unhold {id}");
         view.conditions.push(v1::Condition {

@@ -33,7 +33,8 @@ pub(super) struct BatchLines {
     by_plugin: BTreeMap<String, OperationProgress>,
     /// For each obstacle, the first plugins that have met it.
     plugins_with_own_line: BTreeMap<String, BTreeSet<String>>,
-    /// How many steps were printed. A wait is printed anew after each.
+    /// How many steps were printed. The throttle has this in its keys, so that a wait is printed
+    /// anew after each step.
     stage: usize,
     throttle: WaitThrottle,
 }

@@ -30,6 +30,7 @@ pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome
         .iter()
         .filter(|view| is_caused_by_other_operation(view));
 
+    // Causes come first, so that they are printed in full. `ensure_succeeded` does the printing.
     let mut printed_failures = Vec::new();
     let mut also_rolled_back = Vec::new();
     for view in possible_causes.chain(consequences) {
@@ -83,6 +84,7 @@ impl ErrorText<'_> {
     }
 }
 
+/// The errors of the operation's nodes, and its own unless that only points to another operation.
 fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
     let own_error = if is_caused_by_other_operation(view) {

@@ -156,7 +156,7 @@ impl Attempts {
             .is_some_and(|attempt| now < attempt.not_before)
     }
 
-    /// Whether the plugin must not share a preflight or reload, because a shared one has failed.
+    /// Whether the plugin is to be tried alone where possible, because a shared try has failed.
     pub fn must_go_alone(&self, plugin: &PluginName, grant: Grant) -> bool {
         self.get(plugin, grant).is_some_and(|attempt| attempt.alone)
     }
@@ -189,14 +189,15 @@ impl Attempts {
         plugins: &BTreeMap<PluginName, Grant>,
         failure: &Failure,
     ) -> bool {
-        let mut named_plugins = plugins.clone();
-        named_plugins.retain(|plugin, grant| {
+        // Skip those that are marked `alone` already. Marking them again would retry forever.
+        let mut new_suspects = plugins.clone();
+        new_suspects.retain(|plugin, grant| {
             failure.message.contains(plugin.as_str()) && !self.must_go_alone(plugin, *grant)
         });
-        if plugins.len() == 1 || named_plugins.is_empty() {
+        if plugins.len() == 1 || new_suspects.is_empty() {
             return self.give_up(plugins, failure);
         }
-        for (plugin, grant) in &named_plugins {
+        for (plugin, grant) in &new_suspects {
             self.attempt_for_grant(plugin, *grant).alone = true;
         }
         false

@@ -33,7 +33,7 @@ use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
 
 /// How long an ephemeral node tries to get a certificate, and then a session, before it starts
-/// without.
+/// without. It also limits each attempt of [`enroll`].
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The outcome of asking for the spec. The spec itself is in the ledger.
@@ -147,8 +147,9 @@ async fn look_up_for_ephemeral_node(
         }
     }
 
-    // The sources that need no registration come last. Registering may have used up the join token
-    // with which they authenticate, so list them once more, with the node's new certificate.
+    // The sources that need no registration come last, each twice: with the credentials from
+    // before, and with the current ones. Registering may have exchanged the join token for a
+    // certificate, and so used the token up.
     unregistered_sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
     for source in unregistered_sources {
         lookup.sources.push(Box::new(source));
@@ -236,8 +237,8 @@ async fn register(
         match join_cluster(config, &ledger.record().nonce, wait).await {
             Ok(certificates) => (Ok(certificates), None),
             Err(join_failure) => {
-                // Go on without a certificate, because Kong must be able to start without the
-                // control plane.
+                // A failed join must not keep Kong from starting. Still try a session, without a
+                // certificate; if that fails too, the caller gets `join_failure` as the reason.
                 let empty = Certificates::from_material(config.node.clone(), Material::default());
                 (empty, Some(join_failure))
             }

@@ -165,7 +165,7 @@ async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
     run_kong(node, &["migrations", "bootstrap"], &plan.dir).await
 }
 
-/// Runs a `kong` command for a node, without the supervisor's environment variables.
+/// Runs a `kong` command for a node, with none of the supervisor's variables but `PATH`.
 async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     let mut command = Command::new(&node.kong);
     command.args(verb);

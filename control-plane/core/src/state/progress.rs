@@ -123,7 +123,7 @@ fn ensure_dispatchable(
 /// A verdict does not name its grant. So after a duplicate dispatch, a verdict on the first grant
 /// would count for the second, which the agent has not seen yet.
 fn is_too_early_to_dispatch_again(step: &Step, entry: &NodeStep, at: LogStamp) -> bool {
-    let (Some(_), Some(dispatched_at)) = (entry.grant, entry.dispatched_at) else {
+    let (Some(_grant), Some(dispatched_at)) = (entry.grant, entry.dispatched_at) else {
         return false;
     };
     let is_retry_due =

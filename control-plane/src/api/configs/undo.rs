@@ -101,7 +101,7 @@ impl Api {
             .retain(|entry| !suspended_plugins.contains(&entry.name));
 
         // An entry's *parents* are its service, route and consumer. They may have been renamed
-        // since, so send their ids too.
+        // since, so send their ids too. For an entry in both sets, those of `old_set` win.
         let parents = current_set.parents.into_iter().chain(old_set.parents);
         Ok(exchange::Request {
             entries: old_set.entries,

@@ -64,7 +64,8 @@ impl Kong {
         Ok(Some((text, DECLARED_STRING.into())))
     }
 
-    /// The declarative configuration that is written into a setting instead of a file.
+    /// The declarative configuration that is written into a setting instead of a file. The value in
+    /// kong.conf comes first; `prepared` has the settings of the last `kong prepare`.
     pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
         let text = self.read_conf()?.conf.get(DECLARED_STRING);
         Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
@@ -91,6 +92,7 @@ impl Kong {
             .iter()
             .filter(|entity| !ids_written_by_kctl.contains(&entity.id))
             .collect();
+        // If kctl wrote them all, the user has nothing to remove.
         if users_entities.is_empty()
             && let Some(file) = self.declarative_file_path(prepared)
         {
@@ -144,8 +146,7 @@ impl Kong {
         }
 
         // The entities are gone. Give connected data planes time for the push before any of them
-        // counts as late.
-        // `record_unused` returns for how long the plugin has had no entities.
+        // counts as late. `record_unused` returns for how long the plugin has had no entities.
         let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return Err(push_pending_failure(

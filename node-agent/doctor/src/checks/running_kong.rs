@@ -62,6 +62,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
         .reload_error
         .as_ref()
         .or(facts.log.emergency.as_ref())?;
+    // `load_failure_code` returns this general code if it recognizes no more specific cause.
     const UNKNOWN_CAUSE: Code = Code::RELOAD_NOT_TAKEN;
     let code = kong_messages::load_failure_code(logged_error, UNKNOWN_CAUSE);
     let mut finding = Finding::error(
@@ -170,6 +171,7 @@ fn report_stale_iterator(facts: &Facts, missing: &[&str]) -> Finding {
     .fix(format!(
         "enable {plugins} on this node, or delete the configurations that use it"
     ));
+    // A reload loads only what kong.conf lists. If no name is known, it is offered anyway.
     let are_all_listed = missing.iter().all(|name| facts.is_in_conf(name));
     let finding = if are_all_listed {
         offer_reload_if_plugins_load(facts, finding)

@@ -112,7 +112,8 @@ impl KongLocation {
         }
     }
 
-    /// Reads kong.conf, and adds the variables that override it as further lines.
+    /// Reads kong.conf. Merges this process's variables into it, unless Kong already runs from a
+    /// file of the user's.
     pub(super) fn settings(
         &self,
         grammar: Grammar,
@@ -126,7 +127,7 @@ impl KongLocation {
 
         // `is_new` marks the empty file that stands in for a missing one.
         let is_file_missing = file.is_new;
-        // The agent's copy is no file of the user's either.
+        // A supervised Kong runs from the agent's copy, so it counts as configured by variables.
         let (source, written) = if is_file_missing || is_supervised {
             (ConfSource::Environment, Vec::new())
         } else {
@@ -200,7 +201,7 @@ impl KongLocation {
                 continue;
             }
 
-            // These are `plugins` and `lua_package_path`.
+            // `EDITED` has the settings that kctl edits: `plugins` and `lua_package_path`.
             let is_plugin_setting = EDITED.contains(&key.as_str());
             if is_plugin_setting && settings.source == ConfSource::File {
                 settings.source = ConfSource::Both;

@@ -164,13 +164,13 @@ impl Edit {
     }
 
     /// Whether `entry` may overwrite a row of the same plugin and scope. A new entry must not
-    /// overwrite a row that the file's owner wrote.
+    /// overwrite a row that the file's owner wrote, unless this edit deletes that row anyway.
     fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
         if !contains_id(&self.created, entry.id.as_ref()) {
             return true;
         }
-        let is_written_by_kctl = row.id == entry.id && has_tag(row.fields);
-        is_written_by_kctl || contains_id(&self.delete, row.id.as_ref())
+        let is_earlier_write_of_entry = row.id == entry.id && has_tag(row.fields);
+        is_earlier_write_of_entry || contains_id(&self.delete, row.id.as_ref())
     }
 }
 

@@ -143,6 +143,7 @@ impl Input {
             may_ask: false,
         };
         let mut releases = Vec::new();
+        // A command has only one lock file, so keep the first lock that a plugin brings.
         let mut lock = None;
         for plugin in install::resolve(request, &destination, self.single_plugin_option).await? {
             kong.ensure_not_bundled(&plugin.loaded.package.plugin)?;

@@ -154,6 +154,7 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
         // A reload has replaced the server, but its old workers still run. A server without any
         // workers is not retired, because `kctl doctor` may be about to reload Kong with it.
         (false, false) if recorded.may_any_run(tree) => recorded.retire(tree),
+        // It is still serving, is retired already, or has no workers.
         _ => return recorded,
     };
     if let Err(failure) = server.record_clients(&clients) {

@@ -30,8 +30,8 @@ use super::prepared_servers;
 use crate::Kong;
 use crate::changes::fast_prepare::PathReplacement;
 
-/// How long a rollback waits for a new server.
-const ROLLBACK_START_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a *rescue*, an urgent rollback, waits for a new server.
+const RESCUE_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Kong {
     /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers
@@ -163,9 +163,8 @@ fn renew(
     let start = || {
         next.set_up(Some(&user), &current.variables(), prefix)?;
         next.record_clients(&Clients::forked_after(tree))?;
-        // A rescue is an urgent rollback, which must not wait long.
         next.start_once(if purpose == Purpose::Rescue {
-            ROLLBACK_START_TIMEOUT
+            RESCUE_START_TIMEOUT
         } else {
             servers::START_TIMEOUT
         })

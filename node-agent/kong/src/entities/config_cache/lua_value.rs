@@ -49,6 +49,7 @@ impl Reader<'_> {
             tag::FIRST_TABLE..=tag::LAST_TABLE if depth < MAX_DEPTH => {
                 self.read_table(tag, depth + 1)?
             }
+            // A string. A lower tag is an unsupported type or too deep a table, and gives `None`.
             _ => {
                 let length = tag.checked_sub(tag::STRING)? as usize;
                 String::from_utf8_lossy(self.rest.split_off(..length)?).into()
@@ -101,6 +102,7 @@ impl Reader<'_> {
 }
 
 /// Makes an array of a table with only numeric keys, and an object of any other or an empty one.
+/// An object gets only the `pairs`, so a table that mixes a list with named keys loses its `items`.
 fn table_to_json(mut items: Vec<Value>, mut pairs: Vec<(Value, Value)>) -> Value {
     let is_empty = items.is_empty() && pairs.is_empty();
     if !is_empty && pairs.iter().all(|(key, _)| key.is_u64()) {

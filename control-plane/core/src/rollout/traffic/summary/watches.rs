@@ -54,7 +54,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> String
     clauses.join("; ")
 }
 
-/// The verified nodes, sorted by how much their agents could observe.
+/// The verified nodes, grouped by how much their agents could observe.
 #[derive(Default)]
 struct Coverage<'a> {
     watched_nodes: Vec<&'a NodeId>,
@@ -147,13 +147,13 @@ fn describe_unvisited(operation: &Operation, routes: &RouteCoverage<'_>) -> Stri
 /// Whether the user gave no `--probe`, although it would have worked.
 fn could_add_probe(round: &PlanningRound<'_>, nodes: &[JudgedNode<'_>]) -> bool {
     let operation = round.operation;
-    // Only `plugin install` has that option.
-    let has_option = operation.undo_to.is_none() && !operation.adopt;
+    // The option is suggested neither for an undo nor for a takeover of the user's own copy.
+    let is_plain_install = operation.undo_to.is_none() && !operation.adopt;
     let has_proxy = nodes
         .iter()
         .filter_map(|node| round.fleet.status(node.traffic.node))
         .any(|status| status.kong.role != KongRole::ControlPlane);
-    operation.policy.probes.is_empty() && has_option && has_proxy
+    operation.policy.probes.is_empty() && is_plain_install && has_proxy
 }
 
 /// Describes all requests of the nodes, and the plugin's `errors`.
@@ -181,7 +181,7 @@ fn describe_whole_nodes(
         };
     }
     let errors = errors.as_deref().unwrap_or(NO_LUA_ERRORS);
-    // Had all agents counted 0, that would be missing traffic. So one of them could not count.
+    // A true count of 0 was handled above. Here, 0 means that some agent could not count.
     if requests == 0 {
         return format!("requests not counted (no access log or Status API), {errors}");
     }

@@ -77,7 +77,7 @@ pub fn command() -> Command {
         .disable_help_subcommand(true)
 }
 
-/// Runs the daemon; exit codes as [`Daemon::main`].
+/// Runs the subcommand in `args`, or else the daemon, with the exit codes of [`Daemon::run_main`].
 pub fn main(mut args: Vec<OsString>) -> ExitCode {
     for subcommand in SUBCOMMANDS {
         if args.get(1).is_some_and(|word| word == subcommand.name) {

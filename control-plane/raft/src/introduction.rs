@@ -37,7 +37,8 @@ pub(super) struct Introduction {
 
 impl Introduction {
     /// Writes the first entry of a cluster with these founders, and lets this member take part.
-    /// With no founders, it only does the latter.
+    /// With no founders, it only does the latter. It first adds this member's store to the roster,
+    /// unless the caller has done so.
     ///
     /// # Errors
     /// `STORE_WRITE_FAILED`, `INTERNAL`.

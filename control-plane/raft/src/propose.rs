@@ -15,7 +15,8 @@ use crate::types::{CommandBatch, Commands, Outcome, TypeConfig};
 
 /// Most entries in progress at once: one is written while the next one fills.
 const IN_FLIGHT: usize = 2;
-/// Most commands in one entry.
+/// An entry with this many commands takes no further proposal. A proposal is never split, so the
+/// last one may take the entry beyond this number.
 const MAX_COMMANDS: usize = 512;
 /// Most queued callers. More of them wait until there is room in the queue.
 const QUEUE: usize = 4_096;

@@ -73,7 +73,7 @@ impl ReferenceQueries {
 
 /// The nodes that a preview asks.
 enum NodesToAsk {
-    /// Each node has its own declarative configuration, so every answer is needed.
+    /// Each node has its own declarative configuration, so each of these must answer.
     All(Vec<NodeId>),
     /// The nodes share a database, so the first answer is enough.
     Any(Vec<NodeId>),
@@ -94,6 +94,7 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
     // Only the first nodes are asked, so begin with those that are known to have references.
     let nodes = [nodes_using_plugin, other_nodes].concat();
 
+    // `datastore` identifies a node's database, and is empty without one.
     let is_dbless = sources
         .state
         .nodes_of(group)
@@ -176,7 +177,7 @@ impl Api {
     }
 
     /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until
-    /// one answers. If each node has its own configuration, asks all of them.
+    /// one answers. If each node has its own configuration, asks up to [`MAX_DBLESS_NODES_ASKED`].
     ///
     /// # Errors
     /// The reason why no node could answer.

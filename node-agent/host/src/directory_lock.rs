@@ -143,7 +143,8 @@ impl Drop for LockFile {
     }
 }
 
-/// Tries to lock `file`. Returns false only if the lock is held elsewhere.
+/// Tries to lock `file`. Returns false only if the lock is held elsewhere. Any other error, as on a
+/// file system without locks, counts as success.
 fn try_lock(file: &File) -> bool {
     !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }

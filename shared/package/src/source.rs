@@ -79,7 +79,7 @@ impl Sources {
 /// What is known about the version from outside the tree.
 #[derive(Clone, Debug)]
 enum VersionHints {
-    /// The user gave a rockspec. Its version counts, whatever the handler says.
+    /// The user or a published rock gave a rockspec. Its version counts, whatever the handler says.
     GivenRockspec,
     /// The version in a rockspec above the given directory.
     ParentRockspec(String),

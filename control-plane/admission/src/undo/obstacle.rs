@@ -87,7 +87,8 @@ fn would_abort_end_harm(
     running: &Operation,
     harmed_nodes: &[NodeId],
 ) -> bool {
-    // The test below cannot clear these: a removal loads no release, and a rollback unloads it.
+    // A removal or a rollback always counts as the cause. Both unload the release, so a harmed
+    // node without that release does not show that the harm has another cause.
     if running.kind == OperationKind::Remove || running.phase == Phase::RollingBack {
         return true;
     }

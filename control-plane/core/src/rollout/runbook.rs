@@ -211,8 +211,8 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     }
     let nodes: Vec<_> = nodes.into_iter().collect();
     let waves = operation.policy.waves.clone();
-    // The waves were valid when the operation began; one wave is the fallback that needs no
-    // parsing.
+    // `remove` fails only for invalid sizes of waves, and these were checked when the operation
+    // began. Should it fail anyway, disable all nodes in one wave.
     remove(state, &nodes, &waves).unwrap_or_else(|_| {
         vec![
             Step::new(StepKind::Detach, NO_WAVE, []),

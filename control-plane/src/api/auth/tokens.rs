@@ -69,7 +69,7 @@ pub(super) fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPur
         None => TokenPurpose::Requests {
             role: request.role.parse()?,
             group: is_limited_to_group.then_some(group),
-            // The first login does not exchange this token for another one.
+            // This is a lasting token. A one-time token would be replaced at its first login.
             once: false,
         },
     })

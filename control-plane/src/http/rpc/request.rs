@@ -66,7 +66,8 @@ fn wrap_file(method: &Method, media_type: &str, body: Bytes) -> Result<DynamicMe
             "send Content-Type: application/json, as curl --json does",
         ));
     };
-    // Every other type counts as a file, because curl labels `--data-binary` as a form.
+    // A multipart body would wrap the file. Any other type counts as the file itself, even that of
+    // a form, which curl sends with `--data-binary`.
     if media_type.starts_with("multipart/") {
         return Err(unsupported(
             "the file itself or JSON",
@@ -155,7 +156,8 @@ impl<'de> Visitor<'de> for MessageArray {
     }
 }
 
-/// Gives a new id to a request whose `request_id` is empty, and returns it.
+/// Gives a new id to a request whose `request_id` is empty, and returns it. `None` if the client has
+/// given an id, or if the method takes none.
 pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage) -> Option<String> {
     // The id may be in a nested message, as in `step_in.request_id`.
     let path = method.request_id_path()?;

@@ -25,9 +25,9 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     Ok(loaded)
 }
 
-/// A user's own plugin may share its name with one that only newer Kongs bundle, such as
-/// `redirect`. None of those newer plugins has tables, so one with a module `daos` is the user's
-/// own.
+/// If every Kong bundles a plugin of this name, the package is a copy of it. If only newer Kongs
+/// do, as with `redirect`, it may be the user's own plugin. None of those newer plugins has
+/// database tables, so a package that defines some, in its module `daos`, is no copy.
 fn may_be_copy_of_kong_plugin(package: &Package) -> bool {
     package.plugin.is_always_bundled() || find_module(package, "daos").is_none()
 }

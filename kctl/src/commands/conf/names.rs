@@ -40,7 +40,7 @@ fn add_hint(error: Fault, verb: &str, args: &ConfEditArgs) -> Fault {
 }
 
 fn check_name(name: &str) -> Result<(), Fault> {
-    // `acme.stamp` is kong/plugins/acme/stamp.
+    // Kong allows dots in a name: it loads `acme.stamp` from kong/plugins/acme/stamp.
     let is_nested =
         name.contains('.') && name.split('.').all(|part| check_plain_name(part).is_ok());
     if name == "bundled" || is_nested {

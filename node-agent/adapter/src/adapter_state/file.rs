@@ -81,7 +81,7 @@ impl AdapterStateFile {
     }
 
     /// Link directories that running workers may still read from. Without a record of this master's
-    /// reloads, that may be any directory in `links_root`.
+    /// reloads, it returns all of `links_root` while old workers drain, and otherwise none.
     pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
         let state = self.state.lock();
         // After a reboot, another process may have the same id.
@@ -123,6 +123,7 @@ impl AdapterStateFile {
         });
         let other_files: Vec<Replacement> = backup.into_iter().chain(kong_env_copy).collect();
         self.update_with_files("kong.intend", &other_files, |state| {
+            // An earlier edit may still be unproven, so add to it instead of replacing it.
             let edit = state.pending.get_or_insert_default();
             edit.added.extend(pending.added);
             edit.removed.extend(pending.removed);

@@ -104,6 +104,13 @@ struct ScrapeCost {
     has_counters: bool,
 }
 
+impl ScrapeCost {
+    /// The pause after this scrape lasts for `interval`, or longer if the scrape was slow.
+    fn is_pause_over(self, interval: Duration) -> bool {
+        self.started_at.elapsed() >= interval.max(self.duration * METRICS_PAUSE_FACTOR)
+    }
+}
+
 impl Readings {
     /// Records that the serving workers have changed, and that `new_workers` of them are new.
     pub fn on_workers_changed(
@@ -244,22 +251,30 @@ impl Readings {
         })
     }
 
+    /// Whether `interval` has passed since the `last` scrape, or new workers need an early one.
+    fn is_scrape_of_counters_due(&self, last: ScrapeCost, interval: Duration) -> bool {
+        // Scraping early or often helps only if Kong has counters to report.
+        if !last.has_counters {
+            return last.is_pause_over(METRICS_INTERVAL);
+        }
+        self.lacks_baseline_for_new_workers(last) || last.is_pause_over(interval)
+    }
+
     pub fn is_scrape_due(&self, pace: Pace) -> bool {
         let scraping = self.demand.scraping;
         let Some(last) = self.last_scrape else {
             return scraping != Scraping::Never;
         };
-        let interval = match scraping {
-            Scraping::Never => return false,
-            Scraping::Seldom if pace == Pace::Idle => return false,
-            Scraping::Seldom => METRICS_INTERVAL,
-            // Scraping early or often helps only if Kong has counters to report.
-            _ if !last.has_counters => METRICS_INTERVAL,
-            _ if self.lacks_baseline_for_new_workers(last) => return true,
-            Scraping::OftenInChange if !is_during_change(pace) => METRICS_INTERVAL,
-            Scraping::OftenInChange | Scraping::Often => METRICS_INTERVAL_IN_CHANGE,
-        };
-        last.started_at.elapsed() >= interval.max(last.duration * METRICS_PAUSE_FACTOR)
+        match scraping {
+            Scraping::Never => false,
+            Scraping::Seldom => pace != Pace::Idle && last.is_pause_over(METRICS_INTERVAL),
+            Scraping::OftenInChange if !is_during_change(pace) => {
+                self.is_scrape_of_counters_due(last, METRICS_INTERVAL)
+            }
+            Scraping::OftenInChange | Scraping::Often => {
+                self.is_scrape_of_counters_due(last, METRICS_INTERVAL_IN_CHANGE)
+            }
+        }
     }
 }
 

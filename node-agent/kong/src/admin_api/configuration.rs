@@ -71,6 +71,7 @@ impl AdminApi {
             .await
     }
 
+    /// Looks up the consumers anew, and adds the schemas that `snapshot` still lacks.
     async fn complete_in(
         &self,
         base: &str,
@@ -134,7 +135,7 @@ impl AdminApi {
         Ok(sum)
     }
 
-    /// The path before all requests to the default workspace.
+    /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
     async fn default_workspace(&self) -> Result<String, Failure> {
         let workspaces = self.workspaces().await?;
         let workspace = workspaces
@@ -146,8 +147,8 @@ impl AdminApi {
         ))
     }
 
-    /// Kong Enterprise answers 403 without a licence for consumer groups, or without the right to
-    /// read them.
+    /// Like [`Self::objects`], but a 403 also counts as no rows. Kong Enterprise answers that
+    /// without a licence for consumer groups, or without the right to read them.
     async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
         match self.request(Method::GET, &format!("{path}?size=1")).await? {
             (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(Vec::new()),

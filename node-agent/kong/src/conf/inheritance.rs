@@ -124,8 +124,8 @@ impl ScratchConfig {
         }
     }
 
-    /// Makes Kong use only `servers`, which were started for it. They are renamed for the same
-    /// reason as in [`Self::add_query_only_servers`].
+    /// Makes Kong use only `servers`, which are set up for it alone. They get new names: for a
+    /// server without a start command, Kong would run the program that has the server's name.
     pub fn replace_servers(&mut self, servers: &[PluginServer]) {
         self.environment
             .retain(|name, _| !name.starts_with("KONG_PLUGINSERVER_"));
@@ -217,6 +217,7 @@ fn is_inherited(key: &str) -> bool {
 }
 
 /// Whether a key that is not inherited looks like a setting of Kong, and not like a plugin's.
+/// That includes a key with an inherited prefix that was left out, such as `lua_debugger_listen`.
 fn is_kong_setting(key: &str) -> bool {
     let first = key.split('_').next().unwrap_or_default();
     is_word_in(first, OTHER_SETTING_WORDS) || has_prefix_in(key, INHERITED_PREFIXES)

@@ -82,7 +82,7 @@ impl Store {
     }
 }
 
-/// Takes the entity's id, or derives one from its position in the file.
+/// Takes the entity's id. For a vault, or without an id, derives one from its position in the file.
 fn choose_id(entity: &Entity, position: usize) -> String {
     // `entity.id` may derive from the name. A vault's name is its type, which several can share.
     let is_id_unique = entity.kind != Kind::Vaults.table();

@@ -82,6 +82,7 @@ fn pack(
     let dump = match dump_file {
         Some(text) => parse_dump_file(&text)?,
         None => {
+            // The executable needs a name to run under. The final name comes from its dump.
             let name = match &options.name {
                 Some(name) => name.clone(),
                 None => parse_plugin_name(&stem)?,

@@ -19,13 +19,13 @@ use crate::state::rejections::outdated;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
 const RESERVED_FOR_LOGINS: usize = 100;
-/// How long ended tokens are kept. A script that still uses one gets an error that says what
-/// happened to it.
+/// How long a token is kept past its expiry, even if it was revoked earlier. A script that still
+/// uses it gets an error that says what happened to it.
 const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 /// The most tokens in the state, including revoked and expired ones.
 const MAX_STORED_TOKENS: usize = 2 * MAX_TOKENS;
 
-/// Whether the change was made already.
+/// Whether the change was made already. It recognizes only these three kinds of change.
 pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &AccessChange) -> bool {
     let tokens = &state.access.tokens;
     match change {
@@ -115,6 +115,7 @@ pub(in crate::state) fn change(
 }
 
 fn ensure_token_is_for_group(token: &TokenRecord, group: &GroupName) -> Result<(), Rejection> {
+    // The lookup fails for a token of another group. The limit itself does not matter here.
     token.use_limit_for(group).map(drop)
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn prepare_instance_upgrade(
 /// Carries the installed release's `--priority` over, unless the command gives a new one. Otherwise
 /// an upgrade would change the order of plugins.
 ///
-/// - A plugin in Go always inherits it, together with the other options of its server.
+/// - A plugin in Go inherits it even without `--as`, and its server's given arguments too.
 /// - A plugin in Lua inherits it only with `--as`. Without, `warn_of_lost_priority` warns.
 pub fn keep_priority(
     source: &Source,

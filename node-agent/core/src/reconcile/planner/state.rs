@@ -100,11 +100,13 @@ impl PluginPlanner<'_> {
         !is_reported_as_loaded
     }
 
-    /// Whether it is unknown what the workers have loaded. Only a reload settles that.
+    /// Whether this agent has listed the plugin before, and cannot tell if the workers have it
+    /// loaded. Only a reload settles that.
     fn is_loaded_state_unknown(&self) -> bool {
         let kong = &self.observed.kong;
         let is_managed = self.observed.managed.contains(self.plugin);
-        // Without an Admin API to ask, the agent has to know with which list the workers started.
+        // Without an Admin API, `loaded` is set only if the agent knows with which list the workers
+        // started.
         let can_tell_loaded_plugins = kong.facts.has_admin_api || kong.loaded.is_some();
         is_managed && !can_tell_loaded_plugins
     }

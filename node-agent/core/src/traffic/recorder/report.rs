@@ -110,7 +110,8 @@ fn without_counts(report: &TrafficReport) -> TrafficReport {
         ..report.clone()
     };
 
-    // The leader only waits until a watch has enough requests or time. So both become 1 or 0.
+    // The leader must learn at once when a watch has reached enough requests or time. So reduce
+    // each of the two to 1 if it is enough, and otherwise to 0.
     for watch in report.watches.values_mut() {
         watch.requests = watch
             .requests

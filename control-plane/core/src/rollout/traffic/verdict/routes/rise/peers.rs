@@ -101,6 +101,7 @@ impl<'a> Evidence<'a> {
         let node = self.change.node;
         let peer_ends = self.change.peers.iter().map(NodeRoutes::complete_until);
         let common_end = peer_ends.fold(node.measured_at, Timestamp::min);
+        // Do not wait for a peer that lags further behind than this.
         let earliest_end = node.measured_at.minus_ms(MAX_PEER_LAG_MS);
         let end = node.node_time(common_end.max(earliest_end));
         &self.spans[..self.spans.partition_point(|span| span.last <= end)]
@@ -119,7 +120,8 @@ impl<'a> Evidence<'a> {
             return true;
         }
 
-        // The peers have too few answers to tell. If all omit the route, they saw no outage on it.
+        // The test has not decided, so a possible outage is not blamed on the change. But if all
+        // peers omit the route, its answers have not changed there, and so there is no outage.
         let is_omitted_by_all = peers.iter().all(|peer| self.is_omitted_by(peer));
         if may_be_outage && !is_omitted_by_all {
             return false;

@@ -23,7 +23,8 @@ use kctl_shared::spec::Purpose;
 use kctl_shared::version;
 use kctl_views::ViewSources;
 
-/// Sets the purpose of an install. The explicit choices in `requested` are never overridden.
+/// Sets the purpose of an install. A rescue also gets a quicker policy, but keeps what `requested`
+/// says about its pace, its preflight and failed nodes.
 pub(super) fn assign(
     sources: ViewSources<'_>,
     operation: &mut Operation,
@@ -57,6 +58,7 @@ fn relax_policy_for_rescue(operation: &mut Operation, requested: &v1::RolloutPol
     let policy = &mut operation.policy;
 
     // Bad traffic must not roll a rescue back, because that would restore the harmful release.
+    // This lowers `Enforce` to `Report`, and leaves `Off` as it is.
     policy.traffic = policy.traffic.min(TrafficCheck::Report);
 
     // A failed node must not roll it back either. The exception is the undo of a removal, which

@@ -113,9 +113,9 @@ impl Agent {
                 self.give_up(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
-                // The main loop normally finishes the rollback. But its target may have releases
-                // that `arrange` wrote and no Kong has run yet. These may never load, and an
-                // endless rollback would block the next fix.
+                // `rollback_due` makes the main loop retry the rollback. Give it up instead if its
+                // target has releases that `arrange` wrote and no Kong has run yet. These may never
+                // load, and an endless rollback would block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
                     let has_untried_releases = record.next_start.is_awaited();
                     record.rollback_due = !has_untried_releases;

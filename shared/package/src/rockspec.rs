@@ -145,7 +145,7 @@ impl Rockspec {
     }
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
-    /// Only adds a warning for a harmless mismatch.
+    /// A name that differs only in its version, its case or a `kong-` prefix just adds a warning.
     fn check_file_name(&mut self) -> Result<(), Fault> {
         let package = self.package.to_lowercase();
         let version = &self.version;

@@ -226,6 +226,7 @@ fn collect_files(
 
         let path = format!("{prefix}/{name}");
         let metadata = real_path.metadata()?;
+        // Unlike `metadata`, `file_type` follows no link. So links to directories are skipped.
         if entry.file_type()?.is_dir() {
             collect_files(root, &entry.path(), &path, files, bytes_left)?;
         } else if metadata.is_file() {

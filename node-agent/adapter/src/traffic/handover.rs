@@ -38,7 +38,7 @@ pub(super) type Groups = Vec<(RouteKey, Vec<RouteKey>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// The metrics have counters for every route of every group with requests.
+    /// Some group is handed over, and no group with requests is still counted from the log.
     pub is_complete: bool,
     /// The recent responses in each source.
     logged_counts: BTreeMap<RouteKey, u64>,
@@ -74,6 +74,7 @@ impl Handover {
         add_responses(&mut self.logged_counts, &logged);
         add_responses(&mut self.scraped_counts, &scraped);
         if !self.logged_counts.is_empty() {
+            // Only the first log lines start this hurry, because `hurry_until` is never cleared.
             self.hurry_until.get_or_insert(now.plus_ms(FIRST_HURRY_MS));
         }
 
@@ -172,9 +173,9 @@ impl Handover {
             // This group may be a part of a later one.
             scraped_by_key.insert(*key, responses.scraped);
 
-            let may_stay = handed_over_before.contains(key) && covered.contains(key);
+            let may_stay_with_metrics = handed_over_before.contains(key) && covered.contains(key);
             let may_move = !is_during_change && movable.contains(key);
-            if may_stay {
+            if may_stay_with_metrics {
                 if !responses.metrics_miss_most() {
                     self.handed_over.insert(*key);
                 }

@@ -146,6 +146,7 @@ fn split_first_word(line: &str) -> (&str, &str) {
     assignment.split_at(word_end.unwrap_or(assignment.len()))
 }
 
+/// A rough test for characters such as a no-break space. It also matches symbols outside ASCII.
 fn is_invisible(c: char) -> bool {
     !c.is_ascii() && !c.is_alphanumeric()
 }

@@ -10,8 +10,8 @@ use crate::schema::{Field, Kind, Record, Schema};
 use crate::secret::{contains_mask, is_masked};
 
 /// Builds the configuration to write. It has the user's values, with deprecated field names
-/// replaced by current ones, and the masked and generated values from `live`. It has no defaults,
-/// because Kong fills those in.
+/// replaced by current ones, and the masked and generated values from `live`. Kong fills in the
+/// defaults, except that of a record which has to be sent for a generated value in it.
 ///
 /// Fails with the paths of masked values that have no counterpart in Kong.
 pub fn build_writable(

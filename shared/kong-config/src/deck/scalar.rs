@@ -1,7 +1,7 @@
 //! Decides what a YAML value without quotes means: text, a number, a boolean or null.
 //!
 //! decK and Kong follow YAML 1.1, where `no` is false and `0755` is octal. A value is ambiguous if
-//! the two disagree.
+//! the two disagree, or if it is a number that Kong cannot store.
 
 use serde_json::{Number, Value};
 
@@ -66,7 +66,8 @@ fn parse_number(text: &str) -> Meaning {
     }
 }
 
-/// An integer in one of the notations of Go; a leading zero means octal.
+/// An integer in one of the notations of Go, decK's language. A leading zero means octal, unless an
+/// 8 or 9 follows.
 fn parse_integer(digits: &str) -> Option<u64> {
     let (digits, radix) = match digits.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&digits[2..], 16),
@@ -96,6 +97,7 @@ fn apply_sign(integer: u64, negative: bool) -> Option<Number> {
 pub(super) fn is_surely_text(text: &str) -> bool {
     let without_underscores = text.replace('_', "");
     let keywords = ["yes", "no", "on", "off", "true", "false", "null", "<<"];
+    // To be safe, mixed spellings such as `nO` count too. `<<` is the merge key.
     let is_keyword = keywords
         .iter()
         .any(|keyword| text.eq_ignore_ascii_case(keyword));

@@ -142,7 +142,8 @@ impl<'a> OpenWatch<'a> {
             changed_at,
             served_at,
         };
-        // All nodes get a revision at once, so there are no unchanged peers to compare with.
+        // This first judgement counts the node's answers from `changed_at` on. All nodes get a
+        // revision at once, so there are no unchanged peers to compare with.
         let mut judged = traffic.judge(self.state, change, &[]);
 
         // The second judgement compares the answers before `at` with those since `from`.
@@ -220,8 +221,8 @@ impl<'a> OpenWatch<'a> {
         )
     }
 
-    /// Waits until the busy nodes have served enough requests, or for long enough. Suspected harm
-    /// extends the wait to [`WATCH_MS`].
+    /// Waits for at most [`WATCH_MS`] after `served_at`. Unless harm is suspected, the wait ends
+    /// earlier: once the busy nodes have served enough requests, or have served for long enough.
     fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
         let served_at = self.served_at();
         let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);
@@ -341,7 +342,7 @@ impl<'a> OpenWatch<'a> {
     }
 }
 
-/// Sorts the findings. If a kind of harm has a clear finding, only that one stays.
+/// Sorts by harm, the most certain finding first. If that one is clear, the others of its harm go.
 fn drop_superseded_findings(findings: &mut Vec<Finding>) {
     finding::sort_findings(findings);
     findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());

@@ -1,13 +1,14 @@
 //! Picks the plugin's own lines from Kong's error log, for the output of `kctl plugin try`. Pure.
 //!
 //! An *entry* of that log begins with a header, which has its time and level, and may have several
-//! lines. This one is from `kong.log.warn("slow")` in the plugin `gate`:
+//! lines. nginx ends it with a *context*, such as `, client: …`.
+//! This one is from `kong.log.warn("slow")` in the plugin `gate`:
 //!
 //! ```text
 //! 2026/01/02 10:00:00 [warn] 7#0: *1 [kong] handler.lua:12 [gate] slow, client: 127.0.0.1, …
 //! ```
 
-use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line};
+use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line as first_line_without_context};
 use kctl_rehearsal::run::Call;
 use serde::Serialize;
 
@@ -17,7 +18,7 @@ use super::staged::Staged;
 pub struct LogLine {
     /// A level of nginx, such as `warn`; or `output` for what a plugin in Go has printed.
     pub level: String,
-    /// `FILE:LINE` in the source; empty if it is unknown.
+    /// `FILE:LINE` of the plugin's call that has logged this; empty if no such call was found.
     pub place: String,
     pub message: String,
 }
@@ -38,13 +39,12 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
         let Some(line) = line else {
             continue;
         };
-        // A plugin may log a text and then throw it. Keep its own line, which has a place, and drop
-        // only Kong's report of the error.
-        let is_from_kong = line.place.is_empty();
-        if is_from_kong && quotes_uncaught_error(&entry, calls) {
-            continue;
+        // Drop Kong's report of an uncaught error. A plugin may also log the same text before it
+        // throws it. That entry stays if `find_place` has traced it to a call in the plugin's code.
+        let is_traced_to_logging_call = !line.place.is_empty();
+        if is_traced_to_logging_call || !quotes_uncaught_error(&entry, calls) {
+            lines.push(line);
         }
-        lines.push(line);
     }
     if !release.loaded.package.runtime().is_lua() {
         lines.extend(find_server_output(log));
@@ -92,13 +92,14 @@ fn find_server_output(log: &str) -> Option<LogLine> {
 
 /// Whether the line begins an entry, or ends one with nginx's context, such as `, client: …`.
 fn belongs_to_entry(line: &str) -> bool {
-    let without_context = first_line(line);
-    Entry::parse(line).is_some() || without_context != line
+    let has_context = first_line_without_context(line) != line;
+    Entry::parse(line).is_some() || has_context
 }
 
 /// An entry of Kong that names a file of the plugin, such as an error in one of its callbacks.
 fn parse_error_about(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
-    let original = first_line(entry.message);
+    let original = first_line_without_context(entry.message);
+    // This replaces the temporary paths of the plugin's files with those in the author's sources.
     let message = release.with_source_paths(original);
     let names_file_of_plugin = message != original;
     (entry.level == Level::Error && names_file_of_plugin).then(|| LogLine {

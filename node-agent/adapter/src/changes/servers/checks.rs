@@ -111,6 +111,7 @@ impl Kong {
     /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
     fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
         let plugin = &server.plugin;
+        // Search the Lua path without kctl's own entries.
         let path = format!(
             "{};{}",
             self.managed_path.strip_from(lua_path),
@@ -147,7 +148,8 @@ impl Kong {
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
-        // A *serving* worker takes new connections, unlike one that finishes after a reload.
+        // The server's *clients* are the workers recorded as using it. One of them must be
+        // *serving*: it takes new connections, unlike one that finishes after a reload.
         let workers_of_server = server.clients();
         if !workers_of_server.is_any_serving(tree) {
             let message = format!("Kong's workers use a former server of {}", server.plugin);

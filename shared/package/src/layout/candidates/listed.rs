@@ -42,17 +42,17 @@ pub(super) fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec])
             .into_iter()
             .filter_map(|name| locate_plugin(tree, search, rockspec, name))
             .collect();
-        plugins.retain(|plugin| !candidates.iter().any(|earlier| supersedes(earlier, plugin)));
+        plugins.retain(|plugin| !candidates.iter().any(|newer| supersedes(newer, plugin)));
         candidates.extend(plugins);
     }
     candidates
 }
 
-/// Whether plugins from two rockspecs are versions of the same sources, so that only `earlier`
-/// counts.
-fn supersedes(earlier: &Candidate, later: &Candidate) -> bool {
-    let is_same_package = package_name(earlier) == package_name(later);
-    earlier.source_root == later.source_root && (earlier.name == later.name || is_same_package)
+/// Whether plugins from two rockspecs are versions of the same sources, so that only `newer`
+/// counts. Either the plugin or the package may have been renamed in between.
+fn supersedes(newer: &Candidate, older: &Candidate) -> bool {
+    let is_same_package = package_name(newer) == package_name(older);
+    newer.source_root == older.source_root && (newer.name == older.name || is_same_package)
 }
 
 fn package_name(candidate: &Candidate) -> Option<String> {
@@ -97,6 +97,7 @@ fn locate_plugin(
         folder: folder.to_owned(),
         source_root: source_root.clone(),
         rockspec: Some(Rockspec {
+            // From here on, `dir` is the base of the rockspec's paths, wherever its file lies.
             dir: source_root,
             ..rockspec.clone()
         }),

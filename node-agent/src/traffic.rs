@@ -177,6 +177,7 @@ impl Monitor {
         let sampling_guard = self.sampling_lock.lock().await;
         let sample = self.take_sample_for_turn(gateway).await;
         self.note_outage(gateway);
+        // A watch counts as new until its probes are answered, or for one turn if it has none.
         let new_watches = self
             .recorder
             .lock()
@@ -264,7 +265,8 @@ impl Monitor {
         Some(sample)
     }
 
-    /// Whether the sample has errors that an outage of Kong's database could have caused.
+    /// Whether the sample calls for a check of Kong's database. Lua errors always do. Kong's own
+    /// 5xx do only during a rollout, when a change could be rolled back for them.
     fn suggests_outage(&self, sample: &TrafficSample) -> bool {
         let is_in_rollout = matches!(
             self.pace(),

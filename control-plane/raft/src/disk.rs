@@ -28,8 +28,8 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Time limit for sled to release a store that was closed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Larger records are split. Otherwise sled keeps them in separate files, which are synced one by
-/// one.
+/// [`put_large`] splits a value into records of this size, to avoid blobs, which are synced one by
+/// one. A page with several such records can still become a blob.
 const CHUNK_BYTES: usize = 32 * 1024;
 
 /// The port through which log and snapshots are written. Tests can replace it with an unreliable

@@ -178,7 +178,8 @@ impl LintReport {
     }
 }
 
-/// Sets each finding's severity and path. Drops duplicates, and findings whose rule is turned off.
+/// Sets each finding's severity and path. Drops duplicates, findings whose rule is unknown or
+/// turned off, and those beyond [`MAX_PER_RULE`].
 pub fn apply_policies(
     raw_findings: Vec<RawFinding>,
     files: &[FileHeader],

@@ -79,6 +79,8 @@ impl FetchedSources {
             || self.inspect(source) == Content::Plugin
     }
 
+    /// This is not the opposite of [`Self::contains_plugin`]. A source that fails to pack may be
+    /// neither, and the mark as a plugin is ignored here, because the first source gets it unseen.
     fn is_library(&self, source: &Source) -> bool {
         !source.has_choices() && self.inspect(source) == Content::Library
     }

@@ -141,6 +141,7 @@ impl Packages {
     ) -> Result<Note, Failure> {
         let plugin = &package.plugin;
         let extras = extra_paths(package);
+        // Files that kctl unpacks itself are written later, by `finish_slot`.
         let mut note = Note {
             method: release.method.clone(),
             found: None,

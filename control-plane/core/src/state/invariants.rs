@@ -113,8 +113,8 @@ fn check_leaving_nodes(
     }
 }
 
-/// An operation is paused, aborted or passes without a node only because of an intervention or its
-/// policy.
+/// The phase agrees with the recorded hold or abort, no step waits for an excused node, and no step
+/// has passed with more failures than the policy allows.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let interventions = &operation.interventions;
     if (operation.phase == Phase::Paused) != interventions.hold.is_some() {

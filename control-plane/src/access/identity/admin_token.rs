@@ -179,6 +179,7 @@ impl MemberIdentity {
         // Write the token before the commit, so that a crash cannot lose it.
         self.write_admin_token(token)?;
         self.commit(change).await?;
+        // This matters if `change` has secured a new cluster. Otherwise the file is usually gone.
         self.delete_new_authority_file();
         self.print_login_command(token, authority_fingerprint)
     }
@@ -214,7 +215,8 @@ impl MemberIdentity {
         Ok(())
     }
 
-    /// Deletes the file with the first administrator's token once it was used.
+    /// Deletes the file with the first administrator's token once that is no longer valid. A login
+    /// uses the token up, but it may also have expired.
     fn delete_used_admin_token(&self) {
         let path = self.file(GENERATED_TOKEN_FILE);
         let Some(token) = std::fs::read_to_string(&path)

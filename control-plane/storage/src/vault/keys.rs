@@ -84,6 +84,8 @@ fn first_key_id(reports: &HoldingsByMember, member_id: u64) -> Option<&str> {
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
 pub fn is_rotation_due(state: &ClusterState, reports: &HoldingsByMember, id: &str) -> bool {
+    // Only a recorded rotation counts, not `current_key_id`. So a cluster that began with this key
+    // still rotates to it once, which records the key in `state.sealing`.
     let has_rotated_to_it = state
         .sealing
         .as_ref()

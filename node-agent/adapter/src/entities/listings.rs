@@ -49,6 +49,7 @@ impl Kong {
         {
             return Ok(None);
         }
+        // The version includes the workers, so there is none while Kong is replacing them.
         let Some(tree) = ProcessTree::of(self.prefix()).filter(ProcessTree::is_settled) else {
             return Ok(None);
         };
@@ -65,7 +66,7 @@ impl Kong {
             Ok(Some(version)) => version,
             // `GET /` would only wait for the same silent API again.
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
-            // The version only serves the cache, so go on without both.
+            // The version only serves the cache, so ask Kong and cache nothing.
             Ok(None) | Err(_) => return api.root().await,
         };
 

@@ -71,6 +71,7 @@ pub struct Answers {
 pub type RouteSets = BTreeMap<String, Result<Arc<RouteSet>, String>>;
 
 /// An error of a plugin, with its place in the plugin's code and without data of the request.
+/// [`TrafficSample::logged`] uses the same form for messages that a plugin has logged on purpose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UncaughtError {
     /// The process that logged it.

@@ -89,7 +89,8 @@ impl AdminApi {
         Ok(search.consumers.into_values().collect())
     }
 
-    /// Reads pages until they have cost as much as looking up the remaining references would.
+    /// Reads the next page as long as all pages, including that one, cost less than looking up the
+    /// remaining references. So it reads none for up to [`LOOKUPS_PER_PAGE`] references.
     async fn read_first_pages(
         &self,
         path: &str,

@@ -134,7 +134,7 @@ impl Unit {
         variables
     }
 
-    /// The directory in which it starts Kong.
+    /// The directory in which it starts Kong; `None` if that is no absolute path, such as `~`.
     pub fn directory(&self) -> Option<PathBuf> {
         // `!` marks a directory that may be missing.
         match self
@@ -155,7 +155,7 @@ fn expand_command(line: &str, variables: &[(String, String)]) -> Vec<String> {
     let mut words = Vec::new();
     for word in line.split_whitespace() {
         let mut word = word.to_owned();
-        // The last assignment counts.
+        // The last assignment of a variable counts. Going backwards, it replaces the name first.
         for (key, value) in variables.iter().rev() {
             word = if word.strip_prefix('$') == Some(key) {
                 value.clone()

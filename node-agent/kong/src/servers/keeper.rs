@@ -206,6 +206,7 @@ fn find_listening_process(server: &Server, program: &Path) -> Option<Pid> {
     server
         .find_processes(program)
         .into_iter()
+        // The test is about the socket, and does not tell which of the processes listens on it.
         .find(|_| server.connect().is_ok())
 }
 
@@ -297,6 +298,7 @@ fn supervise(
     end
 }
 
+/// The work directory lies in the home, so it is deleted with it.
 fn has_home(server: &Server) -> bool {
     server.work_dir().is_dir()
 }

@@ -57,6 +57,7 @@ impl<'a> ChangedNode<'a> {
             .last();
         Some(Self {
             traffic,
+            // If the timeline shows no reload, the time of the node's verdict stands in for it.
             loaded_at: first_reload.or(entry.finished_at)?,
         })
     }

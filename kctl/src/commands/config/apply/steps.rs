@@ -46,6 +46,7 @@ pub(super) async fn execute(
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
     let _valid_id = choose_request_id(&flow.request_id)?;
+    // `after_installs` counts the configurations that can be compared only after the installs.
     let has_uncompared_configs = plan.report.after_installs > 0;
     let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
     if plan.is_read_only && writes_configs {

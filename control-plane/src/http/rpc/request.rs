@@ -156,8 +156,8 @@ impl<'de> Visitor<'de> for MessageArray {
     }
 }
 
-/// Gives a new id to a request whose `request_id` is empty, and returns it. `None` if the client has
-/// given an id, or if the method takes none.
+/// Gives a new id to a request whose `request_id` is empty, and returns it. `None` if the client
+/// has given an id, or if the method takes none.
 pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage) -> Option<String> {
     // The id may be in a nested message, as in `step_in.request_id`.
     let path = method.request_id_path()?;

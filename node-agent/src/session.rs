@@ -99,7 +99,7 @@ impl Identity {
     /// It names the plugins whose files the node has. It also names those that `spec` asks for,
     /// because the agent goes on fetching them until a new spec arrives.
     pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
-        // A permanent node has no such time limit.
+        // Only an ephemeral node has `forget_after`, so a permanent one returns `None` here.
         let forget_after = self.forget_after?;
         let on_disk = packages.stored();
         let wanted_on_disk = spec
@@ -182,8 +182,9 @@ impl Session {
 
             failure_log.record(&url, &end);
 
-            // How the stream has ended decides which member comes next.
+            // Every end counts as a failure, even a redirection, until a stream has worked.
             failures = failures.saturating_add(1);
+            // How the stream has ended decides which member comes next.
             match end {
                 SessionEnd::Redirected(leader) => search.record_redirect(&url, leader),
                 SessionEnd::Closed => {

@@ -12,7 +12,8 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
-/// Rejects an install if a target node has another plugin of the same name.
+/// Rejects an install if a target node has another plugin of the same name. `is_lua` describes the
+/// new release, and only chooses the error's wording.
 ///
 /// # Errors
 /// `PLUGIN_BUNDLED`, `PLUGIN_NOT_OURS`.

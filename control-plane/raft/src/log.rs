@@ -85,7 +85,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Index of the last entry; 0 for an empty log.
+    /// Index of the last stored entry; 0 if there is none, even if earlier ones were purged.
     pub(super) fn last_index(&self) -> u64 {
         self.read()
             .entries
@@ -221,8 +221,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
-        // Raft does not need it, so it is batched with the next durable write; see also
-        // `flush_commit_index_when_idle`.
+        // Raft is safe without a durable commit index, so it is batched with the next durable
+        // write; see also `flush_commit_index_when_idle`.
         let change = DiskWrite::Put(COMMITTED_KEY.to_vec(), encode(&committed)?);
         self.submit(vec![change], WriteWaiter::Nobody)
     }

@@ -49,7 +49,7 @@ impl Forwarder {
         if any_member_can_answer || self.publisher.is_leader() {
             return None;
         }
-        // Members can call the leader directly.
+        // Members can call the leader directly. Unlike an agent's, their certificate names no node.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
         if is_member {
             return None;

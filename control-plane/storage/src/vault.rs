@@ -212,7 +212,7 @@ impl Vault {
         self.unseal(context, &bytes)
     }
 
-    /// Seals a short secret, to be stored with the replicated state.
+    /// Seals `plaintext` without storing it, as for a short secret in the replicated state.
     ///
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
@@ -293,7 +293,8 @@ impl Vault {
         self.find_key(&id)
     }
 
-    /// Ignores a rejection, which means that another command about the key was committed first.
+    /// Fails only if Raft cannot commit the command. It drops the state machine's answer, because
+    /// a rejection only means that another command about the key was committed first.
     async fn propose(&self, command: Command) -> Result<(), Fault> {
         let proposed = self.consensus.propose(vec![command]).await;
         proposed

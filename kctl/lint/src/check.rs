@@ -106,6 +106,7 @@ impl ChildResults {
                     results.needs.push(module);
                 }
                 ChildMessage::Priority(priority) => results.priority = priority,
+                // An empty name means that no module is being loaded.
                 ChildMessage::Loading(module) if module.is_empty() => results.last_module = None,
                 ChildMessage::Loading(module) => results.last_module = Some(module),
                 // The child runs no code of the plugin after this message, so the plugin is not the

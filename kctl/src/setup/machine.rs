@@ -23,7 +23,7 @@ const SYSTEM_PATH: &str = "/usr/sbin:/sbin:/usr/bin:/bin";
 const PLACEHOLDER: &str = "kctl: placeholder";
 
 /// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is
-/// dropped.
+/// dropped. A dry run takes no lock, and gets `None`.
 pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
     if !rustix::process::geteuid().is_root() {
         let fault = Fault::new(
@@ -115,6 +115,7 @@ fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
     let mut units = BTreeMap::new();
     for service in SERVICES {
         let show = |name| read_unit_property(service.unit(), name);
+        // A unit's file counts even if systemd has not loaded it yet.
         if has_real_unit(service)? || exists(&files::unit_path(service.unit())) {
             units.insert(
                 service,

@@ -185,7 +185,7 @@ fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
 }
 
 /// Counts the releases that Kong runs now as passed, so that a rollback to them does not have to
-/// wait for a preflight.
+/// wait for a preflight. That applies only to those that the spec still enables.
 fn pass_running_releases(
     attempts: &mut Attempts,
     plugins: &BTreeMap<PluginName, Grant>,
@@ -208,7 +208,8 @@ fn pass_running_releases(
     }
 }
 
-/// Selects the plugins whose existing configurations in Kong have to fit their release in `wanted`.
+/// Selects the plugins whose existing configurations in Kong have to fit their release in `wanted`:
+/// those for which the spec asks to test that release, unless the user gave `--force-config`.
 fn select_config_checks(
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,

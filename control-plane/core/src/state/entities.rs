@@ -58,6 +58,7 @@ pub(super) fn assign_applier(
             grant: at.grant(),
             replaced,
         });
+        // The grant is new already; this call also starts a detach or attach step.
         renew_applier_grant(operation, at);
     }
 
@@ -96,7 +97,7 @@ fn retire_applier(operation: &mut Operation, at: LogStamp) -> BTreeMap<NodeId, G
 }
 
 /// Gives the applier a new grant, because its task has changed. Reports about the former task prove
-/// nothing any more.
+/// nothing any more. If the current step is a detach or an attach, also marks it as running.
 pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
     let Some(applier) = &mut operation.applier else {
         return;

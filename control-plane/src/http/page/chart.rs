@@ -192,8 +192,8 @@ fn load_errors(
     let former_errors = history.query(group, plugin, former_version, axis.from..rollout.start);
     errors.slots.extend(former_errors.slots);
 
-    // A failed operation was rolled back. If its release threw errors later, another operation had
-    // installed it again.
+    // A failed operation was rolled back. Drop the later errors of its release: they belong to
+    // another operation that installed it again.
     if operation.error.is_some() {
         errors.slots.retain(|(at, _)| *at < rollout.end);
     }

@@ -180,8 +180,11 @@ impl<'a> Renamer<'a> {
     /// `PLUGIN_NAME = "acl"`.
     fn plan_constant_edits(&self) -> Edits {
         let mut edits = Edits::new();
-        for names in self.names.iter().take(self.plugin_file_count) {
-            for value in &names.plugin {
+        for names_in_file in self.names.iter().take(self.plugin_file_count) {
+            let possible_plugin_names = &names_in_file.plugin;
+            for value in possible_plugin_names {
+                // A file of the plugin may import the value from a library. `place` is then in
+                // that library, whose constants stay as they are.
                 if let [Piece::Literal(text, Some(place))] = &value[..]
                     && *text == self.old
                     && !self.is_library(place.file)

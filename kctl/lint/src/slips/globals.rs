@@ -65,6 +65,7 @@ pub fn check_file<'a>(
         let defined_names = visible_locals.chain(facts.globals.iter().map(String::as_str));
         let is_local_elsewhere = locals.contains(&name);
         let similar_name = find_closest(name, defined_names);
+        // A similar name suggests a typo, which is reported even if the code expects nil.
         if similar_name.is_none() && expects_nil(name, &usage, is_local_elsewhere) {
             continue;
         }
@@ -132,7 +133,8 @@ fn expects_nil(name: &str, usage: &Usage<'_, '_>, is_local_elsewhere: bool) -> b
         Access::Probe => true,
         // A switch for tests, as in `if _UNIT_TEST then`.
         Access::Test if name.starts_with('_') => true,
-        // `if tracer then tracer.start() end`: a test, and then a use.
+        // `if tracer then tracer.start() end`: a test, and then a use. With a local of that name,
+        // the code more likely means that local.
         Access::Test => usage.count > 1 && !is_local_elsewhere,
         Access::Read | Access::Write => false,
     }

@@ -152,7 +152,7 @@ impl DiffOutput {
 /// Values from the environment may be secrets, so the output hides them unless the user asks.
 fn choose_masked_values(files: Option<&Files>) -> EnvValues {
     let Some(files) = files else {
-        // Besides the values that files use, `new` collects those of all `DECK_` variables.
+        // This still masks something: `new` always adds the values of all `DECK_` variables.
         let used_in_files = [];
         return EnvValues::new(used_in_files);
     };
@@ -222,6 +222,7 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
 /// Reads the files of a command. Prints their problems, if any, and fails then.
 pub fn read_files_or_report(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Files> {
     Files::read(args).or_else(|problems| {
+        // With problems, `print` itself returns `LintErrors`.
         DiffOutput::from_problems(problems).print(ctx)?;
         Err(CliError::LintErrors)
     })

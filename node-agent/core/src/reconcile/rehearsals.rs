@@ -100,7 +100,8 @@ fn has_lost_files(
     is_overwritten || is_damaged
 }
 
-/// Whether `newer` ends the `tasks` that began under `spec`.
+/// Whether `newer` ends the `tasks` that began under `spec`: it withdraws one of them, begins a way
+/// back, or adds a plugin with which they have to start over.
 pub fn must_cancel(
     tasks: &BTreeMap<PluginName, RehearsalTask>,
     spec: &NodeSpec,

@@ -60,7 +60,7 @@ pub(super) fn may_reload_now(
 /// - Usually the batch has all plugins that wait for a reload.
 /// - Plugins whose shared change has failed are retried one at a time, to find the cause.
 /// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
-///   lacks one, so all required plugins go together, even after a failure.
+///   lacks one, so a batch that has one of them gets them all, even after a failure.
 pub(super) fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginPlanner<'a>],
     planners: &'a [PluginPlanner<'a>],
@@ -82,8 +82,11 @@ pub(super) fn choose_reload_batch<'a>(
         .iter()
         .any(|planner| planner.is_required_but_unlisted());
     let batch: Vec<&PluginPlanner<'_>> = if has_required_failed {
+        // These cannot be tried one at a time.
         required.collect()
     } else if let Some(first_failed) = failed_together.first() {
+        // Leave out even the required plugins, so that another failure is this plugin's own.
+        // They get a later reload, when no such retry is due.
         vec![first_failed]
     } else {
         awaiting_reload.iter().copied().chain(required).collect()

@@ -288,6 +288,7 @@ impl KongEnv {
 
     fn is_unchanged_since_prepare(&self, path: &Path, prefix: &Path) -> bool {
         match fs::metadata(path) {
+            // Only regular files count, not directories or sockets.
             Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
             // A missing file in the prefix is normal: Kong names files there that it never creates.
             Err(_) => path.starts_with(prefix),

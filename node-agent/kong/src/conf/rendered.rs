@@ -86,8 +86,8 @@ impl NginxFiles {
         template: Option<&Path>,
         template_advice: &str,
     ) -> Result<(), Failure> {
-        // Only the first difference is reported. So begin with the main file: nginx.conf sorts
-        // after the files that it includes, such as nginx-kong.conf.
+        // Only the first difference is reported. Go in reverse to begin with the main file:
+        // nginx.conf sorts after the files that it includes, such as nginx-kong.conf.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
             let Some(running) = read(&path) else {

@@ -3,7 +3,8 @@
 //!
 //! - A *mode* is a field with few distinct values, such as `policy`. It probably selects a code
 //!   path, which a key or a URL does not.
-//! - A *feature* is a mode with its value, or the mere presence of another field.
+//! - A *feature* is a field with its value, if the field is a mode or the value is an edge case
+//!   such as 0. Of other fields, only the presence is a feature. The kind of scope is one too.
 //! - The *shape* of a configuration is the set of its features.
 //!
 //! Fields, values and features are kept as hashes, because there can be 100,000 configurations.
@@ -29,7 +30,8 @@ type Shape = BTreeSet<u64>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Novelty {
     NewFeature,
-    /// So every shape gets one group before any shape gets another.
+    /// It has no new feature, and is the nth group of its shape, from 1. Sorting by this number
+    /// gives every shape one group before any shape gets a second.
     NthOfItsShape(usize),
 }
 

@@ -214,6 +214,7 @@ fn hash_hidden_tests(route: &Value, rule: &Rule, router: Router) -> Option<u64> 
     let mut hashes = Vec::new();
     let has_snis = route["snis"][0].is_string();
     if rule.has_hidden_tests || has_snis {
+        // This covers more than the hidden tests, so that only the paths may differ.
         let mut all_but_paths = LIST_MATCHERS.to_vec();
         all_but_paths.retain(|field| *field != "paths");
         hashes.push(hash_matchers(route, &all_but_paths));

@@ -96,7 +96,7 @@ impl Worker<'_> {
         let mut quit = signal(SignalKind::quit())?;
         let mut term = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        // A worker ignores these signals; by default they would kill it.
+        // A worker ignores these signals; by default, the first three would kill it.
         let _ignored = [
             signal(SignalKind::hangup())?,
             signal(SignalKind::user_defined1())?,

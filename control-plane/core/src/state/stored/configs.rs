@@ -109,7 +109,8 @@ impl ConfigRevision {
             && (self.outcome().is_none() || self.undo_due().is_some())
     }
 
-    /// The harm for which the leader has to undo this revision, if it is the newest.
+    /// The harm that calls for an undo, unless the leader has given that up. Ask only the newest
+    /// revision: an older one keeps its harm even after its undo.
     pub fn undo_due(&self) -> Option<&Failure> {
         let outcome = self.outcome()?;
         if outcome.undo_failure.is_some() {

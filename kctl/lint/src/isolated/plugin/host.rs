@@ -161,7 +161,7 @@ fn add_reporting(lua: &Lua, host: &Table, sink: &LineSink) -> mlua::Result<()> {
     };
     host.set("found", create_sender(lua, sink, finding)?)?;
 
-    // `host.handler(priority, version)` reports the fields of the plugin's handler.lua.
+    // `host.handler(priority, version)` gets two fields of handler.lua, and sends the priority.
     let handler =
         |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
     host.set("handler", create_sender(lua, sink, handler)?)?;
@@ -170,7 +170,8 @@ fn add_reporting(lua: &Lua, host: &Table, sink: &LineSink) -> mlua::Result<()> {
     let inspected = |json: mlua::LuaString| ChildMessage::Inspected(json.to_string_lossy());
     host.set("inspected", create_sender(lua, sink, inspected)?)?;
 
-    // Lua calls `host.foreign` for a module that neither the plugin nor Kong has.
+    // Lua calls `host.foreign` for a module that neither the plugin nor Kong has. The parent
+    // hears of it only if the plugin cannot do without it.
     let needs_sink = Rc::clone(sink);
     host.set(
         "foreign",

@@ -63,7 +63,8 @@ pub struct Schedule {
     /// How many rows the last complete reading had.
     pub row_count: usize,
     last: Option<(Instant, Outcome)>,
-    /// Readings in a row that failed, or did not find an unknown route. Each doubles the pause.
+    /// Readings in a row that failed, or looked for an unknown route in vain. Each doubles the
+    /// hurried interval.
     useless_readings: u32,
 }
 
@@ -101,9 +102,11 @@ impl Schedule {
     }
 
     pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {
+        // Kong was not asked for routes, so no new pause begins.
+        if outcome == Outcome::Skipped {
+            return;
+        }
         self.useless_readings = match (need, outcome) {
-            // Kong was not asked for routes, so no new pause begins.
-            (_, Outcome::Skipped) => return,
             // A rollout waits for this reading. If it has failed, retry without the earlier
             // backoff.
             (Need::NewWatch, _) => 0,

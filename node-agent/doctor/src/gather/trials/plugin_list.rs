@@ -104,7 +104,7 @@ fn has_plugins_to_test(conf: &Conf, environment: &Environment) -> bool {
 
 /// The input with `name` removed from the list; `None` if the list lacks it or cannot be changed.
 fn without_plugin(mut input: TrialInput, name: &str, grammar: Grammar) -> Option<TrialInput> {
-    // A list in the environment overrides the file in every Kong version.
+    // A list in the environment overrides the file, so edit that list if there is one.
     for variable in LIST_VARIABLES {
         if let Some(list) = input.environment.get_mut(variable) {
             *list = format_list_without(list.split(',').map(str::trim).collect(), name)?;

@@ -146,7 +146,7 @@ pub fn predict_requests(
     ms: u64,
 ) -> u64 {
     let (past, _) = series.split_at(node.node_time(changed_at));
-    // A route's silence counts only up to the node's last answer on any route.
+    // The past ends at the node's last answer, because it may have been drained for the change.
     count_promised(past, node.last_answer_before(changed_at), ms)
 }
 

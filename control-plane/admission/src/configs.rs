@@ -20,7 +20,7 @@ use kctl_views::ViewSources;
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
 
-/// Checks that every node of the group loads each of `plugins`, as far as kctl manages them. Kong
+/// Checks that every node of the group loads those of `plugins` that kctl has installed. Kong
 /// can neither reload nor start if it has a configuration of a plugin that it does not load.
 ///
 /// # Errors

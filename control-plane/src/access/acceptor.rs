@@ -47,12 +47,12 @@ pub struct ConnectionPeer {
     pub certificate: Option<CertificateStatus>,
 }
 
-/// Accepts plain connections, and encrypted ones once this member has a certificate.
+/// Accepts only plain connections until this member has a certificate, and then TLS.
 pub struct Acceptor {
     listener: Box<dyn Listener>,
     keys: Keys,
     alpn: Alpn,
-    /// Whether plain connections are accepted now.
+    /// Whether a member with a certificate still accepts plain connections too.
     accepts_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     handshakes: JoinSet<(IpAddr, io::Result<AcceptedConnection>)>,
     limiter: ConnectionLimiter,

@@ -21,7 +21,7 @@ use kctl_shared::traffic::LuaError;
 
 use crate::ViewSources;
 
-/// An agent reports an ongoing error more often than this.
+/// An agent reports an ongoing error more often than this, so a longer silence shows its end.
 const REPORT_INTERVAL_MS: u64 = 8_000;
 /// New workers that have not had an error for this long count as free of it.
 const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;

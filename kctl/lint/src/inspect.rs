@@ -63,7 +63,8 @@ impl Inspection {
     }
 }
 
-/// Describes the plugin as the newest Kong that loads it would see it.
+/// Describes the plugin as the newest Kong sees it. If that lacks something which the plugin needs,
+/// the first older Kong with fewer errors takes its place.
 ///
 /// # Errors
 /// Those of starting a process.

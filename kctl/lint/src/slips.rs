@@ -195,7 +195,8 @@ fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool 
     })
 }
 
-/// Reports the read of a member that none of the possible tables has.
+/// Reports the read of a member that none of the possible tables has, if its name resembles one in
+/// the PDK or in the schema.
 fn check_member<'a>(
     program: &Program<'a>,
     flow: &Flow<'a>,

@@ -13,7 +13,7 @@ pub struct Line {
     pub section: Option<String>,
     /// Empty for a section's own line.
     pub key: String,
-    /// As written, without a trailing comment.
+    /// Cut at the first unescaped `#`, as Kong does. See also [`Self::intended_value`].
     pub value: String,
     /// Whether a `#` ends the value.
     pub has_comment: bool,
@@ -46,7 +46,8 @@ impl Line {
     }
 }
 
-/// All lines that are neither blank nor comments.
+/// Lists the settings and section headers. Of a setting that continues after a `\`, only the first
+/// line is read.
 pub fn scan(text: &[u8]) -> Vec<Line> {
     let text = String::from_utf8_lossy(text);
     let mut lines = Vec::new();

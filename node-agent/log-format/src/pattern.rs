@@ -40,7 +40,7 @@ pub(crate) struct Pattern {
 enum Ending {
     Nothing,
     AnyText,
-    /// More fields, of which only the separators are checked.
+    /// More fields, of which only the separators are checked. Any text may follow the last.
     SkippedFields(Vec<Field>),
 }
 

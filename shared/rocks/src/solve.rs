@@ -27,10 +27,11 @@ use pubgrub::{
 
 use crate::{Provided, Requirement, RockVersion, split_name};
 
-/// The package that depends on all roots. No rock has an empty name.
-const ROOT_PACKAGE: &str = "";
-/// The root package has a single version.
-const ROOT_RANK: usize = 0;
+/// PubGrub starts from a single package. This made-up one has the requirements of all roots. No
+/// rock has an empty name.
+const START_PACKAGE: &str = "";
+/// The only version of [`START_PACKAGE`].
+const START_RANK: usize = 0;
 
 /// A plugin whose dependencies are resolved.
 #[derive(Clone, Debug)]
@@ -93,7 +94,7 @@ pub struct Solution {
 /// one of them has no version.
 pub fn solve(roots: &[Root], knowledge: &Knowledge) -> Result<Step, NoSolution> {
     let problem = Problem::new(roots, knowledge);
-    match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), ROOT_RANK) {
+    match pubgrub::resolve(&problem, START_PACKAGE.to_owned(), START_RANK) {
         Ok(ranks) => Ok(Step::Done(problem.build_solution(ranks))),
         Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
         // `Problem` interrupts PubGrub with a `Need` when it reaches a rock that was not fetched.
@@ -229,7 +230,7 @@ impl<'a> Problem<'a> {
         let mut chosen = BTreeMap::new();
         let mut versions = BTreeMap::new();
         for (name, rank) in ranks {
-            if name != ROOT_PACKAGE {
+            if name != START_PACKAGE {
                 let candidate = self.candidates_for(&name)[rank];
                 versions.insert(candidate.rock.to_owned(), candidate.version.clone());
                 chosen.insert(name, candidate);
@@ -298,7 +299,7 @@ impl DependencyProvider for Problem<'_> {
     }
 
     fn choose_version(&self, name: &String, ranks: &Ranges<usize>) -> Result<Option<usize>, Need> {
-        let count = if name == ROOT_PACKAGE {
+        let count = if name == START_PACKAGE {
             1
         } else {
             self.candidates_for(name).len()
@@ -315,7 +316,7 @@ impl DependencyProvider for Problem<'_> {
             Dependencies::Unavailable("unusable");
 
         let requirements: Vec<&Requirement> = match self.candidates_for(name).get(*rank) {
-            // Only the root package has no candidates.
+            // Only `START_PACKAGE` has no candidates.
             None => self.root_requirements().collect(),
             Some(&candidate) => match self.state_of(candidate) {
                 CandidateState::NotFetched => {

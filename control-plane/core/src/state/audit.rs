@@ -142,6 +142,7 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
 
 /// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who
 /// is limited to one group. The subjects of the command's audit records say what it changes.
+/// So a command without records, which is repeated or churn, passes for every group.
 pub fn affects_only_group(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
     // An uploaded release affects no group until another command installs it.
     if matches!(command, Command::RegisterRelease { .. }) {

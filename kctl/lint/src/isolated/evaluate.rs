@@ -18,7 +18,7 @@ const MAX_STRING_BYTES: usize = 1 << 20;
 /// Returns the globals that the rockspec assigns, and the undefined names that it reads.
 ///
 /// # Errors
-/// (code, sentence): `ROCKSPEC_INVALID` or `ROCKSPEC_ENDLESS`.
+/// (code, sentence): `ROCKSPEC_INVALID`, or `ROCKSPEC_ENDLESS` for any limit of time or size.
 pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, String)> {
     let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
@@ -41,7 +41,7 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
         Err(mlua::Error::MemoryError(_)) => {
             return Err(endless("running it takes too much memory"));
         }
-        Err(e) => return Err(invalid(first_line(&e.to_string()))),
+        Err(e) => return Err(invalid(extract_lua_message(&e.to_string()))),
     }
 
     Ok(RockspecGlobals {
@@ -99,8 +99,8 @@ fn create_environment(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
     Ok(globals)
 }
 
-/// Copies a value out of Lua, and adds its size to `count`. `None` if it is too large or contains
-/// itself.
+/// Copies a value out of Lua, and counts it and its nested values in `count`. `None` if it exceeds
+/// a limit, as a table that contains itself always does.
 fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
     *count += 1;
     if depth > MAX_DEPTH || *count > MAX_VALUES {
@@ -132,7 +132,7 @@ fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Va
     })
 }
 
-fn first_line(text: &str) -> String {
+fn extract_lua_message(text: &str) -> String {
     let line = text.lines().next().unwrap_or(text);
     line.strip_prefix("runtime error: ")
         .unwrap_or(line)

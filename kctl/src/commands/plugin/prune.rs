@@ -77,8 +77,8 @@ async fn delete(
         .iter()
         .map(|release| release.digest.clone())
         .collect();
-    // If the leader fails after the deletion, the client repeats the call. That retry deletes
-    // nothing, or fails because the named release is gone. Treat both alike.
+    // If the leader fails after the deletion, the client repeats the call. That retry returns an
+    // empty response, or fails because the named release is gone. Count that as empty too.
     let mut response = match client.unary(PluginApi::prune, request).await {
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
         outcome => outcome?,

@@ -42,7 +42,8 @@ impl Kong {
     ) -> Result<(), EnactError> {
         let is_repair = wanted == before;
         if is_repair {
-            // It may be enough to start a plugin server again.
+            // It may be enough to start a plugin server again, so do that before the first proof.
+            // Any other change starts its servers only after the checks below.
             self.start_servers(wanted).await.map_err(Waiting)?;
         }
         // Kong may already run the change, for example if the agent crashed after the reload.

@@ -21,7 +21,8 @@ const MAX_FAILURES: u32 = 3;
 /// Coverage is judged on at least so many requests, in a time that is long against [`SYNC_MS`].
 const MIN_REQUESTS: u64 = 50;
 const MIN_WINDOW_MS: u64 = 5_000;
-/// Fewer requests a second may be health checks of Kong's APIs, which the plugin does not count.
+/// Requests per second. Below this rate, all requests may be health checks of Kong's APIs, which
+/// the plugin does not count.
 pub(super) const MIN_RATE: u64 = 5;
 
 #[derive(Debug)]
@@ -164,6 +165,7 @@ impl Metrics {
             .iter()
             .map(|batch| batch.counts.answers())
             .sum::<u64>();
+        // A single answer disproves `Nothing`, so this needs no full window.
         if self.window.answers > 0 && self.coverage == Coverage::Nothing {
             self.coverage = Coverage::Some;
         }

@@ -67,7 +67,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Step 1: compares the request with all plugins of its route.
+    /// Step 1: compares what both releases did with the request while no plugin was turned off.
     fn compare_as_sent(&self, judge: &mut Judge<'_>, findings: &mut Findings) -> Judgement {
         let judgement = judge.judge(self.request, &self.rounds);
         match &judgement {

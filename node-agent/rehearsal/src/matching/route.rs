@@ -114,7 +114,7 @@ impl Route {
             .unwrap_or_default()
     }
 
-    /// Whether a client that sends its host as the SNI can use the route.
+    /// Whether the route's SNIs may accept one of `requests`, if each sends its host as the SNI.
     pub fn accepts_sni(&self, requests: &[Draft]) -> bool {
         // Over plain HTTP there is no SNI to test.
         !self.needs_https() || any_of(&self.snis, host_condition).may_match_any(requests)

@@ -132,6 +132,8 @@ fn string_set<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSe
     )
 }
 
+/// Drops null fields at any depth, and treats an object that is left empty as null.
+///
 /// Kong Enterprise returns `{"before": {"access": […]}, "after": null}` for an ordering that only
 /// says `before`.
 fn without_nulls(value: Value) -> Value {

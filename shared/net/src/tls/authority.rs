@@ -44,8 +44,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 /// Most former authorities whose clients still accept the present one. Verifiers limit the length
 /// of a chain.
 const MAX_PREDECESSORS: usize = 4;
-/// A name that is in the certificate of every member, and in no other one. So a client knows a
-/// member even if it reaches it under an address that the member does not know.
+/// A name that only members' certificates have; each gets it unless name constraints forbid it. So
+/// a client recognizes a member even under an address that the member does not know.
 pub const MEMBER_DNS_NAME: &str = "member.kctl.internal";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,8 +70,8 @@ fn find_node_problem<'a>(
         .find(|condition| matches!(condition.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
 }
 
-/// Steps that only place or delete files need no database. An outage still explains them once they
-/// are late, because a hanging Kong slows its agent down.
+/// A database outage blocks reloads and preflights. Other steps need no database, so it is blamed
+/// only once they are late: a hanging Kong slows its agent down.
 fn could_outage_explain_wait(round: &PlanningRound<'_>, dispatched_at: Timestamp) -> bool {
     let needs_database = round
         .operation

@@ -83,7 +83,7 @@ impl Catalog {
         }
     }
 
-    /// All servers with the namespace of a locked rock. The server that the lock names comes first.
+    /// Lists all servers, each pointed at the rock's namespace. The lock's server comes first.
     fn list_servers_for_locked(&self, name: &str, locked: &LockedRock) -> Vec<Server> {
         let (requested_namespace, _) = split_name(name);
         let namespace = requested_namespace.or(locked.namespace.as_deref());

@@ -75,7 +75,7 @@ impl Kong {
             observation.trouble = api.check_certificates().await.err();
         }
 
-        // This is set only on a node that gets its configuration through `POST /config`.
+        // `facts.posted` is `Some` only on a node that is configured through `POST /config`.
         if let Some(posted) = &mut observation.facts.posted {
             *posted = self
                 .observe_posted(prepared, readiness.as_ref(), &observation.facts.in_use)
@@ -184,8 +184,8 @@ impl Kong {
         readiness
     }
 
-    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a
-    /// connection to its database.
+    /// As [`Self::readiness`], but does not ask a Kong with a database that was ready a moment ago.
+    /// Each answer costs such a Kong a connection to its database.
     pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
         let was_ready = self.runtime.was_ready_within(READINESS_TTL);
         if was_ready && prepared.home() == ConfigHome::Database {

@@ -89,7 +89,7 @@ impl Instructions {
 /// The observer's record of the last request, or of the calls outside of requests.
 #[derive(Default, Deserialize)]
 pub struct Trace {
-    /// The worker's pid.
+    /// The pid of the worker that answered the control request.
     pub worker: i32,
     pub route_id: Option<String>,
     /// The upstream that Kong chose.

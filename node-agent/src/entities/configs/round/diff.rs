@@ -30,7 +30,7 @@ pub(super) struct RoundDiff {
     pub conflicts: Vec<String>,
     /// The changes that this agent has to make.
     pub due: Vec<Change>,
-    /// Configurations that Kong does not accept, by id.
+    /// By id: configurations that Kong has rejected, and unusable ones that were due to be written.
     pub refused: BTreeMap<String, Failure>,
     /// The edit of the declarative file, for a Kong without a database.
     pub edit: Option<Edit>,

@@ -226,6 +226,7 @@ impl Operation {
     /// it.
     pub fn required_approval(&self, index: usize) -> Option<PauseCause> {
         let step = self.steps.get(index)?;
+        // A person approves a step by promoting it.
         if self.interventions.promoted == Some(index) {
             return None;
         }

@@ -30,7 +30,7 @@ pub fn choose_context(global: &Global) -> Result<Context, Fault> {
         }
         Err(fault) => return Err(fault),
     };
-    // The credentials of the context also count for other members of its cluster.
+    // --server replaces only the addresses: the context's credentials hold for any of its members.
     if !global.server.is_empty() {
         context.endpoints = global.server.clone();
     }

@@ -215,7 +215,7 @@ fn is_being_changed(plugin: &NodePluginView) -> bool {
     if has_error {
         return false;
     }
-    // The states that `kctl status` displays as busy are those in which the agent acts.
+    // The agent acts in the states that `kctl status` displays as busy, and during a rollback.
     let (tone, _symbol) = mark(&plugin.state);
     tone == Tone::Busy || plugin.state == StepWord::RollingBack
 }

@@ -53,7 +53,7 @@ impl Line {
         command
     }
 
-    /// Call this only for a line that asks for help. Without `--help`, it has asked with `-h`.
+    /// Whether the line has `-h`, and not `--help`. The caller must know that it has one of them.
     pub fn asks_for_short_help(&self) -> bool {
         !self.rest.iter().any(|arg| arg == "--help")
     }

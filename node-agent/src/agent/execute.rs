@@ -196,8 +196,8 @@ impl Agent {
         self.packages.remove(plugin, placement).await
     }
 
-    /// Deletes the link directories that nothing uses, and ends the plugin servers that only they
-    /// needed.
+    /// Deletes the link directories that nothing uses. Before that, `maintain_servers` removes the
+    /// plugin servers that nothing uses.
     async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
         self.gateway.maintain_servers().await;
         self.packages

@@ -109,6 +109,7 @@ impl Package {
             return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
         }
 
+        // With the header above, an oversized artifact exceeds the limit, and so is rejected.
         artifact
             .take(MAX_LUA_ARTIFACT_BYTES)
             .read_to_end(&mut bytes)

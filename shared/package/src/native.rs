@@ -65,7 +65,8 @@ fn add_installed_file(package: Package, path: String, bytes: Vec<u8>) -> Result<
     package.with_extras(extras)
 }
 
-/// The package with only the files of its sources.
+/// The package with only the files of its sources. A version that kctl has generated from the
+/// digest is generated anew.
 pub fn remove_loaders(mut package: Package) -> Package {
     package.files.retain(|file| !is_loader(&file.bytes));
     package.extras.retain(|file| !is_loader(&file.bytes));

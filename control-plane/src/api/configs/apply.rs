@@ -43,7 +43,8 @@ pub(super) struct ConfigUpdate {
     /// The fingerprint of the comparison (the *plan*) that the user has approved, if any. The
     /// update fails if the comparison now has another result.
     pub approved_fingerprint: Option<String>,
-    /// The revision that must still be the newest, if any.
+    /// The revision that must still be the newest, if any. An automatic undo sets it, so that it
+    /// does not take back what a person has changed meanwhile.
     pub base: Option<u32>,
     /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,

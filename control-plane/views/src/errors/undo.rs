@@ -39,7 +39,8 @@ enum ChangeKind<'a> {
 }
 
 impl ViewSources<'_> {
-    /// The command that undoes the group's last change, if that is recent and was not undone.
+    /// The command that aborts the group's running operation, or else undoes its last change, if
+    /// that is recent and was not undone.
     pub(super) fn suggest_undo_of_last_change(&self, name: &GroupName) -> Option<String> {
         let group = self.state.groups.get(name)?;
         let running = self
@@ -97,8 +98,9 @@ impl ViewSources<'_> {
         changes.into_iter().max_by_key(|change| change.at)
     }
 
-    /// The command that undoes kctl's last change of the plugin or its configurations before
-    /// the error began. `managed_plugin` is `None` for a plugin that kctl has not installed.
+    /// Suggests a command against the likeliest cause of an error: a running operation on its
+    /// plugin, else a revision of configurations, else the plugin's last change. `managed_plugin`
+    /// is `None` for a plugin that kctl has not installed.
     pub(super) fn suggest_fix(
         &self,
         name: &GroupName,

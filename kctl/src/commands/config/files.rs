@@ -96,7 +96,7 @@ impl Files {
         })
     }
 
-    /// The request with only the configurations of some plugins.
+    /// A copy with only the configurations of some plugins. It asks for no plugin to be installed.
     pub fn filter_by_plugin(&self, keeps_plugin: impl Fn(&str) -> bool) -> Self {
         let mut files = Self {
             plugins: Vec::new(),

@@ -141,7 +141,8 @@ impl Kong {
         missing.retain(|name| {
             let is_bundled = lists_bundled && prepared.dialect.bundles(name);
             // Kong may load a plugin that its list does not name, as when Enterprise streams it.
-            // A plugin that the agent's unfinished edit has taken off the list only looks like one.
+            // A plugin that the agent's unfinished edit has taken off the list is loaded and
+            // unlisted too, but the reload would drop it.
             let loads_implicitly =
                 root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
             let would_load = names.contains(name) || is_bundled || loads_implicitly;

@@ -11,9 +11,9 @@
 //! 6. An upgrade: whether the Kong on the disk differs from the running one.
 //! 7. In Kong's hybrid mode, the state of the data planes.
 //!
-//! A source that fails does not stop the others. The first failure becomes the observation's
-//! `trouble`, and lesser problems become warnings. The observation's `facts` are the part that the
-//! agent reports to the control plane.
+//! A source that fails stops only those that depend on it. The first failure becomes the
+//! observation's `trouble`, and lesser problems become warnings. The observation's `facts` are the
+//! part that the agent reports to the control plane.
 
 mod apis;
 mod warnings;

@@ -116,8 +116,8 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
 
 /// Adds the repair that makes the unreadable files readable, unless it could expose other files.
 fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Finding {
-    // Offer no repair for files outside a plugin's folder. Kong's user controls the Lua path, and
-    // could otherwise trick root into making any file world-readable.
+    // Offer no repair unless each handler and schema is really in a `kong/plugins/NAME`. Kong's
+    // user controls the Lua path, and could otherwise trick root into exposing any file.
     let mut kong_dirs = Vec::new();
     for file in files.handlers.iter().chain(&files.schemas) {
         if file.iter().any(|part| part == "..") {
@@ -129,8 +129,8 @@ fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Find
         kong_dirs.push(kong_dir);
     }
 
-    // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on
-    // purpose.
+    // `unreadable` also has the folders on the way to the files. Paths inside the `kong` directory
+    // are safe to open up. Those above it may be closed on purpose, and so need consent.
     let is_inside_tree = files
         .unreadable
         .iter()

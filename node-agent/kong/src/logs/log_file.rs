@@ -90,7 +90,7 @@ impl LogFile {
             .map(|cursor| cursor.id)
     }
 
-    /// Whether the log is readable, and nginx's `master` has it open.
+    /// Whether the output of nginx's `master` reaches this log, as far as the agent can tell.
     pub fn is_written_by(&self, master: i32) -> bool {
         // In a container, kctl itself copies Kong's standard streams into this file.
         if supervised::is_copy(&self.path) {
@@ -188,7 +188,7 @@ fn resolve_link_of_other_user(path: PathBuf) -> PathBuf {
     }
 }
 
-/// As [`locate`], for the Kong with this `master`. The path is empty if there is no such file.
+/// As [`locate`], for the Kong with this `master`. The path is empty where that gives `None`.
 ///
 /// Opening `/dev/stdout` would give the agent its own stream. Kong's is read from the copy that
 /// `kctl node-agent run` writes, or else through `/proc`.

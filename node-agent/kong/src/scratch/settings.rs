@@ -202,8 +202,8 @@ impl Settings {
         Some(self)
     }
 
-    /// Trusts none of the system's certificate authorities. Each nginx that a command of Kong
-    /// starts would parse them all.
+    /// Drops the system's certificate authorities to save time: each nginx that a command of Kong
+    /// starts would parse them all. A list that the node has set itself stays.
     pub fn without_system_authorities(mut self) -> Self {
         if self.has_default_authorities {
             self.inherited.set(AUTHORITIES_KEY, "");
@@ -310,14 +310,18 @@ fn choose_datastore(dialect: &Dialect) -> Datastore {
 /// Collects the variables of the node's Kong. Makes the Lua paths absolute, so that they do not
 /// depend on the directory in which the scratch Kong runs.
 fn collect_variables(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
+    // 1. The variables of every command, which come from Kong's master process.
     let mut variables = launcher.cli.variables.clone();
-    // If the agent has started Kong, all of Kong's commands have the plugins' variables already.
+    // 2. The best guess at the variables that plugins read, in case the master's are unreadable.
+    //    If the agent has started Kong, the first source has them all.
     let agent_started_kong = supervised::is_supervised();
     if !agent_started_kong {
         let mut for_plugins = launcher.cli.identity.likely_variables();
         for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
         variables.extend(for_plugins);
     }
+    // 3. The node's settings that are not in kong.conf, as `KONG_*` variables. They win, because
+    //    they are the settings to test.
     variables.extend(launcher.environment.clone());
     resolve::with_absolute_lua_path(
         &variables,

@@ -19,7 +19,7 @@ use sums::{ChangeSums, RouteChoice};
 const MAX_ROUTES: usize = 20_000;
 /// How many recent times of changes are kept; no spans merge across them. An upgrade that rolls
 /// back marks three such times.
-const EXACT_CHANGES: usize = 32;
+const MAX_MARKED_CHANGES: usize = 32;
 /// How often routes without recent answers are forgotten.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 
@@ -31,8 +31,8 @@ pub struct RouteLedger {
     /// The present time and the times of changes, which decide which spans merge.
     grid: Grid,
     swept_at: Timestamp,
-    /// Speeds up [`Self::report`] for the changes in progress. The sums only grow, so the cache is
-    /// emptied whenever `routes` drops answers.
+    /// Speeds up [`Self::report`]. Nothing can be subtracted from its sums, so it is emptied
+    /// whenever `routes` drops answers, and the next [`Self::follow`] fills it again.
     cache: Vec<CachedChange>,
 }
 
@@ -81,7 +81,7 @@ impl RouteLedger {
         if let Err(index) = changes.binary_search(&at) {
             changes.insert(index, at);
         }
-        if changes.len() > EXACT_CHANGES {
+        if changes.len() > MAX_MARKED_CHANGES {
             changes.remove(0);
         }
     }

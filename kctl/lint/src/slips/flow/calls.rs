@@ -137,7 +137,8 @@ impl<'a> Flow<'a> {
     fn find_module(&self, name: NodeId) -> Option<NodeId> {
         let module = match self.program.kind(name) {
             Kind::Text(module) => module.replace('/', "."),
-            // As in `"kong.plugins." .. name .. ".access"`.
+            // As in `"kong.plugins." .. name .. ".access"`. All parts before the last are assumed
+            // to give the prefix of the plugin's own modules.
             Kind::Concat(parts) => {
                 let end = self.program.text(*parts.last()?)?;
                 format!("{}{}", self.module_prefix, end.trim_start_matches('.'))

@@ -128,8 +128,9 @@ impl<'a> Batches<'a> {
                     || path
                         .extension()
                         .is_some_and(|e| e == "rock" || e == "rockspec");
-                // With a rock in the batch, kctl would download this local plugin's dependencies
-                // too. That is allowed only from servers that the user has chosen.
+                // Other files may be bundles. Also, once the batch has a rock from a server, kctl
+                // downloads the dependencies of all its plugins. For a local plugin, that is
+                // allowed only from servers that the user has chosen.
                 Ok(is_directory_or_rock && Servers::open(servers, &Terminal)?.is_chosen_by_user())
             }
             Reference::Url(_) => Ok(false),

@@ -65,7 +65,8 @@ fn render_start_commands(package: &Package, plugin_dir: &str, socket_dir: &Path)
     lines.join("\n")
 }
 
-/// The settings for these plugins of an export in `dir`.
+/// The `pluginserver_*` settings for the Go `plugins` of an export in `dir`. The image's other
+/// servers stay listed.
 pub fn build_settings(
     plugins: &[&PluginName],
     dir: &Path,

@@ -56,6 +56,7 @@ impl Sources {
             self.log_used_at = now;
         }
 
+        // The node's totals come from the log whenever it has statuses.
         if prefers_metrics && lack == Lack::Statuses {
             sample.counts += self.sum_statuses(&scraped);
         } else {
@@ -111,7 +112,8 @@ impl Sources {
         logged
     }
 
-    /// Keeps only the lines of routes that have no counter in the metrics.
+    /// Keeps only the lines of routes that have no counter in the metrics. A line without a known
+    /// route is dropped too, because the metrics may have counted it.
     fn drop_scraped_routes(&self, logged: &mut Vec<Batch>, routes: &impl RouteLookup) {
         logged.retain(|batch| {
             batch

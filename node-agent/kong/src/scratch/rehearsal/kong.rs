@@ -46,7 +46,7 @@ pub struct RehearsalKong {
     error_log: File,
     /// The pid of its only worker; `None` if that has never answered.
     worker: Option<i32>,
-    /// No request has hung or crashed.
+    /// False if the last request has hung or crashed. Callers then send no other.
     pub is_responsive: bool,
     /// The node's plugins that this Kong lacks, because kctl did not start their servers.
     unserved_plugins: BTreeSet<String>,

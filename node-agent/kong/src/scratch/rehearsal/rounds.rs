@@ -18,9 +18,10 @@ use tokio::time::Instant;
 
 use super::kong::RehearsalKong;
 
-/// A run begins no request after this time.
-const RUN_LIMIT: Duration = Duration::from_secs(15);
+/// The time in which the requests of rounds and bypasses may begin.
+const ROUNDS_LIMIT: Duration = Duration::from_secs(15);
 const MAX_REPEATS: usize = 100;
+/// The repeats get this much time of their own afterwards.
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 /// How many other plugins a request may skip to reach the tested one and the upstream.
 const MAX_SKIPPED: usize = 4;
@@ -63,7 +64,7 @@ impl<'a> Schedule<'a> {
 
         let mut sender = Sender {
             kong,
-            deadline: Instant::now() + RUN_LIMIT,
+            deadline: Instant::now() + ROUNDS_LIMIT,
         };
         if self.send_rounds(&mut sender, &mut run).await.is_ok() {
             sender.deadline = Instant::now() + REPEATS_LIMIT;

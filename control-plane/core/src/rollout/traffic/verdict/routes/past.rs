@@ -50,9 +50,9 @@ impl Stretch {
     }
 }
 
-/// Lists the stretches before the change at `at`, newest first, without the `reverted` periods.
-/// `subject` is one route or a sum of routes. `node_time` converts the leader's times to the
-/// node's.
+/// Lists the stretches before the change at `at`, newest first. Skips the `reverted` periods,
+/// unless that leaves too few answers. `subject` is one route or a sum of routes. `node_time`
+/// converts the leader's times to the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
     subject: Subject,
@@ -112,7 +112,7 @@ pub(super) fn cut_at_last_turn(mut past: &[Stretch], symptom: Symptom) -> &[Stre
     past
 }
 
-/// Whether the past since a turn has the symptom, but in all too few answers to prove anything.
+/// Whether the past since a turn has hits, but too few answers for its share to prove anything.
 pub(super) fn is_stray(since_turn: &[Stretch], symptom: Symptom) -> bool {
     let share = symptom.share_in(Stretch::sum(since_turn).counts);
     share.hits > 0 && share.total < MIN_ROUTE_ANSWERS

@@ -172,7 +172,8 @@ impl Roster {
         }
     }
 
-    /// Ends this member's part in the cluster. Returns the fault with which it must end.
+    /// Ends this member's part in the cluster, because a peer knows it with another store. Returns
+    /// the fault with which it must end.
     pub(super) fn reject(&self) -> Fault {
         // Record the rejection only for a store that started empty. A store with a log may try
         // again at its next start, because the peer may be a stray member of a former cluster.

@@ -67,7 +67,7 @@ impl Api {
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
-            // Older members do not report their level. If the probe fails too, assume the lowest.
+            // Older members do not report their level, so probe it. Failing that, assume level 1.
             None => holdings::probe_level(&self.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),

@@ -76,7 +76,7 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// The files that the plugin requires by a constant name, on any path.
+    /// The entry points, the files that they may reach through constant `require`s, and migrations.
     pub fn reachable_files(&self) -> BTreeSet<&'a str> {
         let every_require = |_file: &str, _: &Require| true;
         self.reachable_by(every_require)

@@ -108,7 +108,8 @@ fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
 }
 
 /// Fails if kctl runs as root and another user can change the directory (an *exposure*). That user
-/// could make root run any executable, because local.toml has the path of `kong`.
+/// could make root run any executable, because local.toml has the path of `kong`. It only warns if
+/// the directory is in use already, and just a parent of it is exposed.
 fn check_exposure(root: &Path) -> Result<(), Fault> {
     let Some(exposure) = find_exposure(root) else {
         return Ok(());

@@ -6,7 +6,7 @@
 //! tell afterwards which ones are *late*: they have not received the write.
 //!
 //! `prepared` has the settings that `kong prepare` wrote. Reading them, also to find the Admin API,
-//! depends on Kong's version. So `detect_version` is called first, to refresh the cached version.
+//! depends on Kong's version. That is cached, and a call of `detect_version` refreshes it.
 
 mod data_planes;
 mod declare;

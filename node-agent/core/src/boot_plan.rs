@@ -93,8 +93,8 @@ pub fn record_arranged(
     wanted: &WantedPlugins,
     is_ephemeral: bool,
 ) {
-    // Do not record a removal on a permanent node. Its service manager may start Kong from the
-    // files of an earlier `kong prepare`, which still list the plugin.
+    // Record nothing if a permanent node loses a plugin. Its service manager may start Kong from
+    // the files of an earlier `kong prepare`, which still list the plugin.
     let removes_plugin = ledger
         .proven
         .listed
@@ -107,6 +107,7 @@ pub fn record_arranged(
     ledger
         .next_start
         .record_arranged_changes(spec, &ledger.proven, wanted, &mut ledger.attempts);
+    // `proven` also has the releases for the next start. `next_start` marks them as unconfirmed.
     ledger.proven = wanted.clone();
 }
 

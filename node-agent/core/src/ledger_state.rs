@@ -31,7 +31,8 @@ pub struct LedgerState {
     /// The number of starts of the agent.
     pub boot: u64,
     pub spec: Option<NodeSpec>,
-    /// The last list of plugins that Kong was proven to run. A rollback returns to it.
+    /// The last list of plugins that Kong was proven to run, with the changes of `next_start`. A
+    /// rollback returns to it.
     pub proven: WantedPlugins,
     /// The names that this agent has added to Kong's `plugins`. It leaves all others alone.
     pub managed: BTreeSet<PluginName>,
@@ -70,7 +71,7 @@ pub struct LedgerState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
     /// Plugins that the user had listed before an operation made them kctl's. A rollback of that
-    /// operation gives them back. This is unrelated to `takes_over`.
+    /// operation gives them back. This is unrelated to `takes_over` and [`Self::take_over`].
     #[serde(default, skip_serializing_if = "Takeovers::is_empty")]
     pub takeovers: Takeovers,
 }

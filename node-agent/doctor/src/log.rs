@@ -96,7 +96,8 @@ fn record_entry(messages: &mut LogMessages, entry: &Entry<'_>, writers: &Writers
     }
 }
 
-/// Stores `error`, unless an earlier message of the same kind says more.
+/// Stores `error`. Of the workers' initialisation errors the first is kept. Of any other kind the
+/// latest is, unless it only follows from an earlier one.
 fn record_error(messages: &mut LogMessages, error: LoggedError) {
     match error {
         LoggedError::InitFailed(text) => messages.reload_error = Some(text),

@@ -100,6 +100,7 @@ impl Format {
         let target_source = match find(Slot::Target).map(|variable| variable.name.as_str()) {
             Some("request") => TargetSource::RequestLine,
             Some("request_uri") => TargetSource::Target,
+            // `$uri` or `$document_uri`. A format without a target has no original path either.
             _ => TargetSource::DecodedPath,
         };
         Some(Self {
@@ -125,8 +126,8 @@ impl Format {
         self.target_source != TargetSource::DecodedPath
     }
 
-    /// Returns `None` if the line has another format, or no unambiguous status. `buffer` takes a
-    /// target that has escapes.
+    /// Returns `None` if the line has another format, or no unambiguous status. If the target has
+    /// escapes, it is decoded into `buffer`, and the result borrows it from there.
     pub fn read<'a>(&self, line: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<Response<'a>> {
         let values = self.split(line)?;
         // nginx writes a hyphen, or nothing, for a variable without a value.

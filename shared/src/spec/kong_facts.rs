@@ -42,8 +42,8 @@ pub struct KongFacts {
     /// Hash over the certificate that the Kongs of a hybrid cluster share; else empty.
     #[serde(default)]
     pub cluster: String,
-    /// Plugins that did not come with Kong and that configurations use; empty without an Admin API
-    /// to ask.
+    /// Plugins that did not come with Kong and that configurations use; empty with neither an Admin
+    /// API nor a declarative file to tell.
     #[serde(default)]
     pub in_use: BTreeSet<String>,
     /// The id under which a data plane reports to its control plane; else empty.
@@ -64,8 +64,8 @@ pub struct KongFacts {
     /// How often the agent has reloaded or restarted Kong since the agent started.
     #[serde(default)]
     pub reloads: u64,
-    /// The node's processor; see [`Architecture::native_name`]. Empty from agents that run no
-    /// plugins in Go.
+    /// The node's processor; see [`Architecture::native_name`]. Empty from agents that are too old
+    /// to run plugins in Go.
     #[serde(default)]
     pub architecture: String,
     /// Milliseconds until this Kong learns of an entity that another node has written.

@@ -85,7 +85,7 @@ pub(crate) fn check_node_hold(
     })
 }
 
-/// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has
+/// Forgets a leaving node once kctl's plugins are gone, its Kong is down, or its agent has
 /// stopped managing the kept plugins.
 pub(crate) fn plan_forgetting_nodes(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     state
@@ -162,7 +162,8 @@ fn prove_plugins_handed_over(grant: Grant, status: &NodeStatus) -> Option<String
 /// The proof of a node that has removed all of kctl's plugins.
 pub const NOTHING_LEFT: &str = "nothing of kctl's is left there";
 
-/// Returns the proof that a node has removed its plugins under `grant`, once its status shows that.
+/// For a node that removes its plugins: says why it may be forgotten, or `None` if it may not yet.
+/// A node whose Kong is down may leave without removing them.
 fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     if status.kong.state == KongState::Down {
         return Some("no Kong runs there; its files were left in place".into());

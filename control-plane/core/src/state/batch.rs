@@ -1,7 +1,7 @@
 //! Batches: operations that begin together and succeed together, or not at all.
 //!
-//! Each operation has its own steps. No install takes its last step before all others of the batch
-//! are ready for theirs. Until then, if one rolls back, all do. After that, none can roll back.
+//! Each operation has its own steps. No install ends its last step before all others of the batch
+//! can end theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
 //! The operations of one command start in one log entry, `StartBatch`. They are each other's
 //! *siblings*. A *wave* is a step that reloads Kong on some of the nodes.

@@ -229,7 +229,7 @@ pub(super) fn conclude_watch(
     }])
 }
 
-/// A watch has one outcome. A second one is accepted only to say that the undo has failed.
+/// A watch has one outcome. If that calls for an undo, a second may say that the undo has failed.
 fn can_record_outcome(revision: &ConfigRevision, outcome: &WatchOutcome) -> bool {
     let is_written_to_kong = revision.applied.is_some();
     if !is_written_to_kong {

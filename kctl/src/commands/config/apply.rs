@@ -50,8 +50,8 @@ async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
 /// Applies a plan from `kctl diff --plan-out`, unless that would make changes that it did not show.
 ///
 /// Usually it is enough that Kong still has the plan's *fingerprint*, which identifies the state
-/// that was compared. A *forecast* is a plan for a Kong that installs or decK change first. Its
-/// fingerprint cannot match, so kctl plans again and compares the two lists of changes.
+/// that was compared. A *forecast* is a plan that expects Kong to change first, through an install
+/// or through decK. Its fingerprint cannot match, so kctl plans again and compares the changes.
 async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -> Outcome {
     let saved = saved_plan::load(path)?;
     let files = restore_files(&saved, args);

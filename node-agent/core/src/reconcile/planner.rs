@@ -196,8 +196,8 @@ impl PluginPlanner<'_> {
         runs_proven_list && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 
-    /// Whether Kong has configurations of the plugin, and only a reload is missing to add it to
-    /// kong.conf. Kong rejects any `plugins` setting that lacks a configured plugin.
+    /// Whether Kong has configurations of the plugin, kong.conf lacks it, and it is ready to be
+    /// added. Kong rejects any `plugins` setting that lacks a configured plugin.
     pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
         let is_in_use = kong

@@ -2,7 +2,7 @@
 //! environment, `prepare` would silently reset a node that takes its settings from the environment
 //! to Kong's defaults.
 //!
-//! The master's own environment cannot be read (nginx overwrites it), so it is inferred. A setting
+//! The master's environment is not reliable (nginx overwrites it), so it is inferred. A setting
 //! that kong.conf and Kong's defaults do not explain came from the environment, and every command
 //! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
 //! the same: the running setting stays, and the difference is reported.
@@ -48,7 +48,7 @@ struct InferredEnvironment {
     master: Option<ProcessId>,
     /// The settings that came from variables.
     variable_keys: BTreeSet<String>,
-    /// Fingerprint of the settings that were last compared and found equal.
+    /// The hash of the inputs of the last inference. While it stays the same, the result is reused.
     fingerprint: Option<u64>,
     /// Keys whose value in kong.conf is not the running one.
     overridden: BTreeSet<String>,

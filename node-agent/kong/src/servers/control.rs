@@ -31,6 +31,8 @@ use crate::process::{self, control_groups};
 pub const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a server may take to end by itself.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a newly written program may stay open for writing.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What to do if a server exits before it listens.
@@ -52,7 +54,7 @@ impl Server {
         is_locked(&self.work_dir())
     }
 
-    /// Starts the keeper if it should run and does not. Returns whether it did.
+    /// Starts the keeper if it should run and does not. Returns true if this call has started it.
     ///
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`.
@@ -259,7 +261,7 @@ fn move_with_descendants(pid: i32, kong_pid: i32) -> Result<(), control_groups::
 pub(super) fn retry_while_executable_busy<T>(
     mut run: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(STOP_TIMEOUT);
+    let poller = BlockingPoller::every(POLL_INTERVAL).for_at_most(BUSY_TIMEOUT);
     loop {
         match run() {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {

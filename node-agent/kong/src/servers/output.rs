@@ -119,7 +119,8 @@ impl<'a> Output<'a> {
         self.server.log().with_extension("log.1")
     }
 
-    /// Moves the end of a log that is too long to the older file.
+    /// Empties a log that is too long, and keeps its last [`MAX_LOG_BYTES`] as the older file. A
+    /// rename would not do, because the server keeps the log open.
     pub fn rotate_if_full(&mut self) {
         if self.size() > MAX_LOG_BYTES {
             let tail = self.tail(0);

@@ -13,7 +13,7 @@ pub const KEYWORDS: [&str; 21] = [
 pub enum Token<'a> {
     /// An identifier or a keyword.
     Name(&'a str),
-    /// A string literal, with its escapes decoded.
+    /// A string literal, with its common escapes decoded.
     Text(String),
     Assign,
     Concat,
@@ -144,6 +144,7 @@ fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
             // Lua rejects a value above 255, but this tokenizer never fails.
             Some((u8::try_from(code).unwrap_or(b'?'), len))
         }
+        // Right for `\\` and quotes. Rarer escapes such as `\x41` only lose their backslash.
         other => Some((other, 1)),
     }
 }

@@ -148,6 +148,7 @@ fn add_library(spec: &mut Rockspec, key: &Key, file: &str) {
     spec.libraries.push((installed_path, file.to_owned()));
 }
 
+/// Records files that give no Lua module. If they are C sources, `spec.native` names their module.
 fn add_c_sources_or_data(spec: &mut Rockspec, key: &Key, files: &[&str]) {
     if let Key::Name(name) = key
         && files.iter().any(|file| file.ends_with(".c"))

@@ -127,13 +127,13 @@ pub fn check(text: &str) -> Result<(), Failure> {
     }
 
     let mut has_content = false;
-    for (number, line) in split_lines(text)
+    for (index, line) in split_lines(text)
         .iter()
         .enumerate()
         .filter(|(_, line)| line.is_yaml)
     {
         let code = without_comment(line.text).trim_end();
-        let refuse = |what: &str| Err(unsafe_yaml(&format!("line {} has {what}", number + 1)));
+        let refuse = |what: &str| Err(unsafe_yaml(&format!("line {} has {what}", index + 1)));
         // A bare `---` before all content only begins the first document.
         let begins_another_document = code.starts_with("---") && (has_content || code != "---");
         if code.starts_with("%") || code.starts_with("...") || begins_another_document {

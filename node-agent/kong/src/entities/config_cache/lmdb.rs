@@ -69,7 +69,7 @@ pub struct Snapshot {
 /// An entry of a page.
 struct Node<'a> {
     key: &'a [u8],
-    /// In a leaf, the size of the value. In a branch, the low half of the child's number.
+    /// In a leaf, the size of the value. In a branch, the low 32 bits of the child's page number.
     size: u32,
     flags: u16,
     /// The rest of the page.
@@ -90,7 +90,7 @@ impl<'a> Node<'a> {
         })
     }
 
-    /// In a branch, the flags hold the high half of the child's page number.
+    /// In a branch, the flags hold the upper 16 bits of the child's 48-bit page number.
     fn child_page(&self) -> u64 {
         u64::from(self.size) | u64::from(self.flags) << 32
     }

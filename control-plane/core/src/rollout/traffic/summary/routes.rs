@@ -115,7 +115,7 @@ impl<'a> RouteCoverage<'a> {
         self.since.answers() > 0
     }
 
-    /// Whether it is known that the routes have had no request at all.
+    /// Whether the routes have surely had no request. A silent steady route may have hanging ones.
     pub fn is_unvisited(&self) -> bool {
         self.visited.is_empty()
             && self.steady_routes.is_empty()
@@ -198,7 +198,7 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
-    /// Says how the certain requests were served, unless a finding does.
+    /// Says how the certain requests were served. `None` if a finding or a silent route says more.
     fn describe_outcome(&self) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;

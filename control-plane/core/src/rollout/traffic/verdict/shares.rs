@@ -66,7 +66,7 @@ const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
     let kong_rise = find_rise(change, ErrorClass::Kong5xx);
     let kong_certainty = kong_rise.as_ref().map(|rise| rise.certainty);
-    // Kong's own 5xx can rise while the total does not, so fall back on them.
+    // Report the rise of all 5xx. If the total has not risen, Kong's own 5xx still may have.
     let Rise { certainty, figures } = find_rise(change, ErrorClass::All5xx).or(kong_rise)?;
 
     // Blame Kong if its own 5xx alone are clear, or lead to the same result as all 5xx.

@@ -50,8 +50,8 @@ impl Api {
         Ok(next)
     }
 
-    /// Checks that `next` can certify every member. With `force`, every member must also be up,
-    /// because a member that misses a change of the root is locked out for good.
+    /// Checks that `next` can certify every member. `force` allows another root, so with it every
+    /// member must also be up: one that misses a change of the root is locked out for good.
     async fn ensure_members_can_follow(&self, next: &Authority, force: bool) -> Result<(), Fault> {
         let members = self.consensus.members();
         // The question about stored artifacts only serves to see which members answer.

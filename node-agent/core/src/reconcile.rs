@@ -131,6 +131,8 @@ fn plan_actions(
 /// Whether Kong now runs the list that `Arrange` put into kong.conf while it was down.
 fn has_started_with_arranged_list(observed: &NodeObservation) -> bool {
     let is_running = observed.kong.facts.state == KongState::Running;
+    // While that start is awaited, `observed.proven` already has the arranged releases, and
+    // `proof_holds` tells whether Kong matches them.
     let runs_expected_list = is_running && observed.proof_holds;
     observed.next_start.is_awaited() && runs_expected_list
 }
@@ -226,7 +228,7 @@ fn can_delete_idle_link_dirs(observed: &NodeObservation) -> bool {
 }
 
 /// The order of actions. Cheap and harmless ones come first, so that a reload delays as little as
-/// possible. Only a rescue comes before them.
+/// possible. Only a rollback, a rescue and the confirmation of a start come before them.
 fn rank(action: &Action, has_rescue: bool) -> u8 {
     match action {
         Action::RollBack | Action::Confirm => 0,

@@ -1,7 +1,7 @@
 //! Writes files in durable steps: each is on the disk before the next one starts.
 //!
 //! Every step has a name. Between its parts it passes named points ([`faults`]), where a test can
-//! kill the process, let the step fail, or simulate a power cut. [`STEPS`] lists them all.
+//! kill the process, let the step fail, or simulate a power cut. [`STEPS`] has the usual ones.
 //! The `faults::record_*` calls tell that simulation which changes a power cut would lose.
 
 pub mod faults;
@@ -20,8 +20,8 @@ use kctl_shared::spec::{Failure, MIN_FREE_BYTES};
 
 use crate::guarded;
 
-/// All durable steps with the points that each of them passes, in order. The names are only labels
-/// by which a test chooses where to inject a fault.
+/// The usual steps with the points that each of them passes, in order; see also [`RARE_STEPS`].
+/// The names are only labels by which a test chooses where to inject a fault.
 ///
 /// A name begins with what the step changes: the agent's state file (`ledger`), plugin files
 /// (`store`), a directory of links to them (`gen`), kong.conf (`conf`), or Kong and the agent's

@@ -136,6 +136,7 @@ impl EntityWorker {
         }
 
         let refused = self.attach(task, &entities_in_kong).await?;
+        // A data plane is *late* while it lacks the current configuration.
         report.late = self.gateway.find_late_data_planes().await?;
         record_attach_scan(report, task, entities_in_kong, refused);
         Ok(())
@@ -273,7 +274,7 @@ impl EntityWorker {
 fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
     let deletes = !task.scan_only && task.attach.is_empty();
     let has_round_succeeded = report.waiting.is_none();
-    // A round saves entities only while the leader has not recorded them.
+    // `saved` is the copy of the entities that the leader has yet to record, if there are any.
     let is_all_recorded = report.saved.is_none();
     deletes
         && has_round_succeeded

@@ -13,8 +13,8 @@ use crate::state::model::{ClusterState, Node};
 use crate::state::operation::{Operation, StepKind};
 
 /// Whether `node` may finish its migrations: every node of its group and of its database has
-/// reported that it runs no other release of the plugins with tables, and no operation is about to
-/// change that.
+/// reported that it runs no other release of the plugins with migrations, and no operation is about
+/// to change that.
 pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> bool {
     let Some(record) = state.nodes.get(node) else {
         return false;
@@ -104,9 +104,9 @@ fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     })
 }
 
-/// Whether no other release than `digest` can be running on the node: as kctl's plugin, as a copy
-/// that others installed, or in old workers. `wanted` is `digest`, or `None` if the node should not
-/// have the plugin.
+/// Whether the node has loaded exactly `wanted`, and can run no other release than `digest` in old
+/// workers or from a copy that others installed. `wanted` is `digest`, or `None` if the node should
+/// not have the plugin.
 fn is_running_only(
     status: &NodeStatus,
     plugin: &PluginName,
@@ -118,9 +118,9 @@ fn is_running_only(
         .get(plugin)
         .and_then(|status| status.loaded.as_ref())
         .map(|release| release.digest);
-    let has_unmanaged_copy = status
+    let has_other_unmanaged_release = status
         .found
         .iter()
         .any(|found| found.plugin == *plugin && found.digest != Some(*digest));
-    loaded == wanted && !has_unmanaged_copy && status.kong.old_workers == 0
+    loaded == wanted && !has_other_unmanaged_release && status.kong.old_workers == 0
 }

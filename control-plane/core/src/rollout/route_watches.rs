@@ -151,7 +151,8 @@ fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
     operation.cursor == 0 && first_entry.is_some_and(|entry| entry.grant.is_none())
 }
 
-/// An operation has no applier at its very start and end. Another of its nodes stands in then.
+/// A node that tells which hybrid cluster the operation writes to. That is its applier or, at its
+/// very start and end when it has none, any node of its last step.
 fn find_applier_or_peer(operation: &Operation) -> Option<&NodeId> {
     match &operation.applier {
         Some(applier) => Some(&applier.node),

@@ -2,8 +2,8 @@
 //!
 //! A *batch* has the responses of one route and one period. A *probe* is a request of the agent
 //! through the proxy, and counts for no route. If Kong's APIs log to the same file, their
-//! requests are left out as far as they can be recognised. [`Sharing`] says whether the proxy has
-//! the file to itself (`Exclusive`), or the APIs even write to it in the `SameFormat`.
+//! requests are left out as far as they can be recognised. With [`Sharing::Exclusive`], only the
+//! proxy writes to the file. With [`Sharing::SameFormat`], the APIs' lines look like the proxy's.
 //!
 //! A *sample* is one call of [`AccessLog::read`].
 
@@ -101,7 +101,8 @@ pub(super) struct Lines {
     pub session_count: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// Those of `unreadable` that have a recent time, by their second. All count as sessions here.
+    /// Those of `unreadable` that have a recent time in brackets, by that second. Unlike
+    /// `session_count`, this includes lines of any format. Empty for [`Age::Fresh`].
     pub sessions: BTreeMap<Timestamp, u64>,
 }
 

@@ -50,7 +50,7 @@ pub fn find_worker_user(
     to_worker_user(identity.worker_rights(user_setting.as_deref()))
 }
 
-/// The value in kong.conf, or else the prepared one.
+/// The value in kong.conf, or else the one from the last `kong prepare`.
 fn read_setting(facts: &Facts, prepared: Option<&KongEnv>, key: &str) -> Option<String> {
     match facts.conf().and_then(|conf| conf.values.get(key)) {
         Some(value) => Some(value.clone()),
@@ -68,8 +68,11 @@ fn to_worker_user(rights: Rights) -> WorkerUser {
 
 /// Whether the user has the `needed` permission.
 pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
-    let without_groups = (user, Vec::new());
-    let identity = Rights::of_account(&user.to_string()).map_or(without_groups, to_worker_user);
+    let identity = match Rights::of_account(&user.to_string()) {
+        Some(rights) => to_worker_user(rights),
+        // A user id without an account has no known groups.
+        None => (user, Vec::new()),
+    };
     fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
@@ -408,7 +411,7 @@ fn resolve_safely(path: &Path) -> Option<PathBuf> {
     }
 }
 
-/// The path without links, if it exists.
+/// The path without links, or as it is written if it cannot be resolved.
 pub fn real_path(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }

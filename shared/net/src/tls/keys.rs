@@ -121,6 +121,7 @@ impl Keys {
     /// The [`fingerprint`] of the authority that issued this process's certificate; `None` without
     /// one.
     pub fn issuer(&self) -> Option<Digest> {
+        // This hashes the last certificate of the chain.
         fingerprint(&self.loaded().material.chain).ok()
     }
 

@@ -27,7 +27,7 @@ const MIN_CELL_MS: u64 = 512;
 /// its age.
 const FINE_AGE_MS: u64 = 30_000;
 /// Spans merge whenever their vector is full. If that frees fewer than `MIN_ROOM` places, the
-/// vector grows to have up to `MAX_ROOM` free ones.
+/// vector reserves one free place for each span, but at most `MAX_ROOM`.
 const MIN_ROOM: usize = 6;
 const MAX_ROOM: usize = 10;
 
@@ -158,8 +158,8 @@ impl Grid {
         }
     }
 
-    /// The age of `time`. If the next change after it is still in progress, it stops ageing there.
-    /// So the cells before that change stay short, and show which errors had already begun.
+    /// How long `time` lies before now or, while `next_change` is in progress, before that change.
+    /// So the cells before a change stay short, and show which errors had already begun.
     fn age_ms(&self, time: Timestamp, next_change: Option<Timestamp>) -> u64 {
         match next_change {
             Some(change) if self.is_in_progress(change) => change.since(time),

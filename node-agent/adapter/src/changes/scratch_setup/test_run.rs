@@ -213,8 +213,8 @@ impl Kong {
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
 
-        // An older Kong may have prepared the prefix. Settings that it did not know keep their
-        // defaults.
+        // These keys would lose their prepared values. Preserve those, unless kong.conf sets the
+        // key. A key that an older Kong did not know has no prepared value, and keeps its default.
         differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
         let mut environment = prepared.as_environment(&differing_keys);
         environment.extend(start_variables.clone());

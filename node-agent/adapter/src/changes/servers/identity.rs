@@ -65,8 +65,8 @@ impl Kong {
         }
     }
 
-    /// The variables of Kong's master. Where they cannot be read, the server keeps its previous
-    /// variables.
+    /// The variables of Kong's master. If they cannot be read from its process, they are inferred,
+    /// and the server's previous variables fill the gaps.
     fn visible_variables(&self, server: &Server) -> Variables {
         let identity = self.identity();
         let mut variables = if identity.source == Source::Master {
@@ -84,7 +84,8 @@ impl Kong {
     }
 
     /// The `env` and `include` directives that Kong will render from its settings. They are needed
-    /// before Kong's first start, when the prefix has no nginx.conf yet.
+    /// before Kong's first start, when the prefix has no nginx.conf yet. An included file may have
+    /// further `env` directives.
     fn render_main_directives(&self) -> String {
         let mut settings = String::new();
         for directive in ["env", "include"] {
@@ -113,6 +114,7 @@ impl Kong {
         // Drop the variables that are meant only for Kong's own processes or for kctl. Keep `PATH`,
         // so that `env PATH` can replace the default that every server gets.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
+        // The user has set these for this very plugin, so they override those from nginx.
         variables.extend(
             self.config
                 .server_env

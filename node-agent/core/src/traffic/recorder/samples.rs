@@ -34,6 +34,7 @@ impl Recorder {
         if can_count_requests {
             self.count_watched_requests(counts.requests);
         }
+        // The exit of a plugin server counts like an uncaught Lua error.
         counts.lua_errors += self.record_errors(&sample, now);
         counts.crashes += self.record_crashes(&sample);
 

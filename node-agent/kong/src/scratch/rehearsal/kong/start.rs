@@ -217,7 +217,8 @@ fn was_denied_network(seal: Option<&Seal>) -> bool {
     seal.is_some_and(|seal| seal.count_refusals() > 0)
 }
 
-/// Records that the server has asked for the network, as a call of its plugin.
+/// If the server has asked for the network while it started, returns that in the observer's form:
+/// as a call of its plugin in the phase `Load`.
 fn find_need_at_start(server: &GoServer) -> Option<Call> {
     server.has_asked_for_network().then(|| Call {
         plugin: server.plugin.to_string(),

@@ -145,8 +145,8 @@ pub fn ensure_all_support(
     Ok(())
 }
 
-/// The highest level above the cluster's that this build and all members support. The search ends
-/// at level 3, because older members cannot decode the command that raises the level.
+/// The highest level above the cluster's that this build and all members support. It is at least 3,
+/// because members below that level cannot decode the command that raises the level.
 pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<Level> {
     let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
     levels.find(|level| {
@@ -154,7 +154,8 @@ pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<L
     })
 }
 
-/// The reachable voter with the longest log that is not leaving.
+/// The other voter with the longest log, among those that are reachable and not leaving. The
+/// lowest id wins a tie.
 pub fn successor(view: MembershipView<'_>) -> Option<u64> {
     view.actual
         .iter()

@@ -3,7 +3,7 @@
 //!
 //! The *ledger*, the agent's state file, has the new spec or else the last known one. Without any,
 //! a container may start from its *fallback*, a directory of exported plugins. In the ledger,
-//! `proven` is the last list of plugins that is known to work.
+//! `proven` is the list of plugins that the agent expects Kong to run.
 //!
 //! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
 //! start.
@@ -78,6 +78,7 @@ pub(super) async fn install_plugins(
     }
 
     let mut wanted = choose_plugins(options, spec.as_ref(), record, &observed)?;
+    // Take the names now, because `place_files` may drop unavailable releases from `wanted`.
     let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
     let packages = Packages::from_config(config)?;

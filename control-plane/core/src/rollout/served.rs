@@ -31,7 +31,7 @@ use crate::state::operation::{Operation, OperationKind, StepKind};
 /// again after a reload.
 const UPGRADE_DEADLINE_MS: u64 = 60_000;
 
-/// Takes the place of an id if it is unknown which configurations are unserved.
+/// Takes the place of a configuration's id if it is unknown which configurations are unserved.
 const UNKNOWN_CONFIGS: &str = "";
 
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
@@ -191,12 +191,13 @@ fn is_worth_waiting_for(round: &PlanningRound<'_>, obstacle: &Failure) -> bool {
     !is_declarative_file_error(&obstacle.code) && round.now.since(since) < deadline_ms
 }
 
-/// The configurations of the operation's plugin that Kong has rejected.
+/// The configurations of the operation's plugin that Kong has newly rejected.
 fn find_refused_configs(
     round: &PlanningRound<'_>,
     report: &ConfigReport,
 ) -> BTreeMap<String, Failure> {
-    // `lacking` maps the id of each newly rejected configuration to its plugin.
+    // Both maps are by id. `refused` has Kong's reasons, and `lacking` names the plugin of each
+    // newly rejected configuration.
     let mut refused = report.refused.clone();
     refused.retain(|id, _| {
         report

@@ -95,7 +95,7 @@ impl TokenRecord {
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
     pub fn ensure_admits_to(&self, group: &GroupName) -> Result<(), Fault> {
         let uses = self.use_limit_for(group)?;
-        // Each use of the token has recorded the key that it certified.
+        // `keys` has one hash for each use of a limited token.
         if self.keys.len() < uses as usize {
             Ok(())
         } else {

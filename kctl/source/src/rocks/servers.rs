@@ -47,7 +47,7 @@ pub struct Servers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListSource {
     Default,
-    /// The configuration, a lock, a bundle or an installed release.
+    /// The configuration, a lock file, a bundle (an archive of rocks) or an installed release.
     Recorded,
     CommandLine,
 }

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[derive(Debug)]
 pub enum LoadVerdict {
     Loads,
-    /// Kong passes the same test without the plugins.
+    /// The test fails, although Kong starts with only its bundled plugins.
     Rejected(Failure),
     /// The test says nothing about the plugins.
     Untested(Failure),
@@ -114,6 +114,7 @@ impl Kong {
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         // Older versions of Kong take plugins from this second list.
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
+        // `Parse` is only the lowest level of the test: `requiring_boot` makes Kong start.
         let bundled_only = self
             .preflight_runner(cli, &environment, directory, Preflight::Parse)
             .requiring_boot();

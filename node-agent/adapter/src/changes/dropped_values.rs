@@ -41,7 +41,8 @@ struct Summary {
 }
 
 impl Summary {
-    /// A report without values tells the user that unknown values may be dropped.
+    /// Kong could not list the values. A plugin that loses nothing gets no report at all, so a
+    /// count of 0 tells the user that unknown values may be dropped.
     const UNKNOWN: Self = Self {
         first: Vec::new(),
         count: 0,

@@ -27,7 +27,7 @@ const MIN_REQUESTS: u64 = 6;
 /// Why a log may lack requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// Most lines are unreadable.
+    /// There are unreadable lines for most of the counted requests.
     OtherFormat,
     /// A part of nginx's configuration logs elsewhere, or not at all.
     Bypassed,
@@ -81,7 +81,9 @@ impl Clients {
 pub(super) struct Tally {
     /// The rise of nginx's counter.
     pub counted: u64,
+    /// The requests that the log shows.
     pub logged: u64,
+    /// The lines that do not have the log's format.
     pub unreadable: u64,
     /// The requests in flight at the end; `None` without a reading.
     pub in_flight: Option<u64>,
@@ -98,6 +100,7 @@ enum State {
 
 #[derive(Debug, Default)]
 pub(super) struct Silence {
+    /// The log has had a line at some time. The caller sets this.
     pub has_had_lines: bool,
     state: State,
     window: Tally,

@@ -58,7 +58,7 @@ impl AttentionItem {
     }
 }
 
-/// All problems, node by node; errors come before warnings.
+/// All problems, with a separate item for each affected node. Errors come before warnings.
 pub fn find_problems(view: &StatusView) -> Vec<AttentionItem> {
     let mut items: Vec<AttentionItem> =
         view.cluster.iter().flat_map(find_member_problems).collect();

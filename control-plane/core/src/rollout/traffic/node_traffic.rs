@@ -148,6 +148,7 @@ impl<'a> NodeTraffic<'a> {
         let mut findings = self.judge_whole_node(change.changed_at, peers);
         findings.extend(self.find_side_effect(state, change.group, change.changed_at, peers));
         let on_routes = self.judge_changed_routes(state, change, peers);
+        // Both branches keep all findings. The list that tells more goes first.
         if self.do_routes_differ_from_node(change) {
             findings = locate_on_routes(findings, on_routes);
         } else {
@@ -225,7 +226,7 @@ impl<'a> NodeTraffic<'a> {
             let early_findings = judge_routes(since_change);
             findings.extend(early_findings.into_iter().filter(Finding::is_clear));
         }
-        // Peers without figures by route may have the same outage, so it cannot be ruled out here.
+        // There are peers, but none has figures by route. An upstream may be failing for them too.
         if peer_routes.is_empty() && !peers.is_empty() {
             doubt_possible_outages(&mut findings);
         }

@@ -155,7 +155,7 @@ enum ReportedArgs {
     Complete,
     /// The agent has hidden those that look secret.
     Masked,
-    /// An older agent reports none.
+    /// The agent could not find them, or is too old to report them.
     Unknown,
 }
 

@@ -126,7 +126,8 @@ pub async fn follow_batch(
     watch_all(client, operations, style, timeout, is_done, display).await
 }
 
-/// Watches the operations, each on its own `display()`, until they end, time out, or Ctrl-C comes.
+/// Watches the operations, each on its own `display()`, up to the moment that `until` holds for all
+/// of them, the `timeout` passes, or Ctrl-C comes.
 async fn watch_all<'a>(
     client: &Client,
     operations: &[(String, String)],

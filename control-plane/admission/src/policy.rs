@@ -182,6 +182,7 @@ fn parse_on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault>
 pub(super) fn parse_stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
     match StepKind::parse(step) {
         None if step.is_empty() => Ok(None),
+        // Purge is the last step, so there is nothing to stop before.
         Some(StepKind::Purge) => Ok(None),
         stop @ Some(StepKind::Detach | StepKind::Disable) => Ok(stop),
         _ => Err(invalid(

@@ -190,7 +190,7 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
     if is_verb_typed {
         Some(total)
     } else if verb == Some(&"list") {
-        // Any typed verb is a better match.
+        // No verb was typed. The largest distance puts `list` after all other matches.
         Some(usize::MAX)
     } else {
         None

@@ -111,7 +111,8 @@ fn role(finding: &Finding) -> Role {
     }
 }
 
-/// Sorts causes before consequences, errors before warnings, and earlier layers before later ones.
+/// Drops duplicates, and does the three steps above. The result has errors before warnings. Within
+/// each, root causes come before consequences, and then earlier layers before later ones.
 pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by(|a, b| {
         layer(&a.code)

@@ -151,8 +151,8 @@ impl RockTree<'_> {
             return Ok(());
         }
 
-        // Read the claim again under the lock: another agent that shares the tree may have changed
-        // it.
+        // Another agent that shares the tree may change the claim and the files until the lock is
+        // taken, so check both again under it.
         let _lock = self.lock(work_dir).await?;
         self.ensure_no_foreign_files(work_dir, package).await?;
         let old_claim = self.read_claim();
@@ -182,8 +182,11 @@ impl RockTree<'_> {
         make: bool,
     ) -> Result<(), Failure> {
         let digest = package.digest();
+        // Any earlier install may have been killed, and have left records on which LuaRocks fails.
         let has_earlier_install = old_claim.is_some();
-        // If the claim names this release already, an earlier attempt to install it has begun.
+        // If the claim already names both this release and this agent, the agent has begun to
+        // install it before. LuaRocks will keep the files of that attempt as backups (`NAME~`),
+        // which must be deleted before the files are verified.
         let resumes_killed_install = old_claim
             .as_ref()
             .is_some_and(|claim| claim.covers(&digest, self.owner));
@@ -321,6 +324,7 @@ impl RockTree<'_> {
 
     /// Lets LuaRocks remove every version of the rock. An interrupted upgrade leaves more than one.
     async fn uninstall_all_versions(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
+        // LuaRocks fails on the records that a killed run has left, so repair them first.
         self.repair_records(work_dir, rock).await?;
         for installed in installed_rocks(self.tree) {
             if installed.name == rock.name {
@@ -329,6 +333,8 @@ impl RockTree<'_> {
                     .await?;
             }
         }
+        // Check the records again: if the tree's manifest still names a removed version, the next
+        // run of LuaRocks would fail.
         self.repair_records(work_dir, rock).await
     }
 

@@ -28,7 +28,8 @@ pub struct RockVersion {
 }
 
 impl RockVersion {
-    /// `None` unless the text is letters and digits, separated by `.`, `-` and `_`.
+    /// `None` unless the text is letters and digits, separated by `.`, `-` and `_`, and is not too
+    /// long.
     pub fn parse(text: &str) -> Option<Self> {
         let is_plain = text
             .chars()
@@ -56,8 +57,8 @@ impl RockVersion {
         self.revision
     }
 
-    /// The version of the release that is packed from this rock: `1.2-1` gives `1.2`. A later
-    /// revision, such as `1.2-2`, stays in the version, because it may have other files.
+    /// The version of the release that is packed from this rock: `1.2-0` and `1.2-1` give `1.2`. A
+    /// later revision, such as `1.2-2`, stays in the version, because it may have other files.
     pub fn release(&self) -> &str {
         match (self.revision, self.text.rsplit_once('-')) {
             (Some(0 | 1), Some((main, _))) => main,

@@ -64,8 +64,8 @@ impl Need {
     }
 }
 
-/// The strongest reason in the replicated state to keep the release. With `gives_up_undo`, the user
-/// accepts that the next undo becomes impossible.
+/// A reason in the replicated state to keep the release; a present use comes before an undo. With
+/// `gives_up_undo`, the user accepts that the next undo becomes impossible.
 pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -> Option<Need> {
     let Release { plugin, digest, .. } = release;
     for (name, group) in &state.groups {

@@ -124,6 +124,7 @@ fn build_adoption(
             // This method leaves the files where the user put them.
             "path".into()
         },
+        // The method's directory, and whether LuaRocks builds the rock from its sources.
         place,
         make,
         // Never `Some(false)`: that would turn `--set-nginx` off for a release that has it.

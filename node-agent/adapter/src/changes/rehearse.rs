@@ -42,6 +42,7 @@ enum Obstacle {
     Memory,
     #[error("{}", .0.message)]
     Node(#[from] Failure),
+    /// The Kong cannot be sealed, or its plugins need something that the seal denies.
     #[error("{0}")]
     Seal(StartError),
     #[error("the former release does not start in a sealed Kong without a database: {0}")]
@@ -59,6 +60,7 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
         self.detect_version().await?;
+        // A failed preflight cancels the rehearsal, because the change fails anyway.
         let cancel = rehearsal.cancel.child_token();
         let preflight_ended = Notify::new();
         let preflight = async {
@@ -136,8 +138,8 @@ impl Kong {
         if memory::available() <= self.limits.scratch_memory {
             return Err(Obstacle::Memory);
         }
-        let former = self.set_up(plan, rehearsal.before)?;
-        let new = self.set_up(plan, wanted)?;
+        let former = self.build_setup(plan, rehearsal.before)?;
+        let new = self.build_setup(plan, wanted)?;
 
         let tree = ProcessTree::of(self.prefix());
         let cli = self.cli(tree.as_ref())?;
@@ -161,7 +163,7 @@ impl Kong {
     }
 
     /// The kong.conf, the document and the plugin servers for a scratch Kong that runs `plugins`.
-    fn set_up(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
+    fn build_setup(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
         let plugins_in_use = list_plugins_in_use(plan);
         let go_plugins = self

@@ -156,7 +156,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: ProcessTree,
     ) -> Result<ReloadBaseline, Failure> {
-        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
+        let log_ends = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
         let last_proof = self.state_file.snapshot().proof;
         let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
         // The readiness stays unknown if Kong's workers do not answer.
@@ -172,12 +172,13 @@ impl Kong {
             &tree,
             proven_link_dir,
             wanted.link_dir.clone(),
-            log.marks(),
+            log_ends.marks(),
             cli.template_path(),
         )?;
         Ok(ReloadBaseline {
             at: process::ticks_now(),
             readiness,
+            // This starts at `log_ends` too, but ignores the workers that the reload replaces.
             log: self.state_file.snapshot().log_of(&tree),
             tree,
             restarts: false,
@@ -251,7 +252,8 @@ impl Kong {
     /// Whether the agent may send SIGHUP itself, instead of running `kong reload`.
     ///
     /// That command also checks the pid file and the database, so the agent makes the same checks.
-    /// An urgent reload skips both, unless the database is already known to be down.
+    /// An urgent reload skips the pid file, and assumes that the database is up unless an outage is
+    /// known.
     async fn is_signal_enough(
         &self,
         prepared: &KongEnv,

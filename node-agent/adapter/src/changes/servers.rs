@@ -120,7 +120,7 @@ impl Kong {
     pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for server in self.choose_servers(wanted) {
             server.stop();
-            // The keeper is a copy of kctl, which may have been upgraded since.
+            // The keeper runs a copy of kctl, and kctl may have been upgraded since it was copied.
             server.renew_keeper();
         }
         self.start_servers(wanted).await

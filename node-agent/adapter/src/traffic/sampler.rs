@@ -92,7 +92,8 @@ impl Sampler {
             .collect();
         self.verified_log_files = None;
 
-        // Only the first sample reads earlier requests.
+        // An access log is opened `history_bytes` before its end. Only the first sample needs those
+        // earlier requests.
         let is_first_sample = self.worker_set.is_none();
         let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
 
@@ -244,6 +245,7 @@ impl Sampler {
             return Some(format!("log_level = {level} hides errors"));
         }
 
+        // `open_logs` puts the HTTP proxy's log first, before that of the stream proxy.
         let proxy_log = self.error_logs.first()?;
         let files = Vec::from_iter(proxy_log.ids());
         let is_verified = self.verified_log_files.as_ref() == Some(&files);

@@ -76,7 +76,8 @@ pub(super) struct Sources {
     /// access log and the metrics each have a copy, because both may show that response.
     failures_for_log: UpstreamFailures,
     failures_for_metrics: UpstreamFailures,
-    /// When the log last gave all answers. Metrics from before would repeat them.
+    /// When responses were last taken from the log in preference to the metrics. After a switch to
+    /// the metrics, their batches from before then are dropped as duplicates.
     log_used_at: Timestamp,
 }
 
@@ -118,7 +119,8 @@ impl Sources {
         self.log = log;
     }
 
-    /// Takes what happened before the first sample.
+    /// Records two times from before the first sample: when the workers started, and when the
+    /// access log got its last line.
     pub fn begin(&mut self, workers_started_at: Timestamp, last_line_at: Option<Timestamp>) {
         self.reloads.begin(workers_started_at);
         self.silence.has_had_lines = last_line_at.is_some_and(|at| at >= workers_started_at);
@@ -274,7 +276,8 @@ impl Sources {
                 now,
             ),
             None if self.is_buffered() => lines_without_probes,
-            _ => lines,
+            // An unbuffered log is up to date. Without the counter, it is the only source anyway.
+            Some(_) | None => lines,
         }
     }
 }

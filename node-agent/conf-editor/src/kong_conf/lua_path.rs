@@ -49,10 +49,8 @@ impl ManagedLuaPath {
     /// The link directory, when `entry` is one of ours.
     fn link_dir_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();
-        // Try `/?/init.lua` before `/?.lua`.
         let directory = TEMPLATES
             .iter()
-            .rev()
             .find_map(|template| entry.strip_suffix(template))?;
         let directory = Path::new(directory);
         self.is_link_dir(directory).then(|| directory.to_path_buf())

@@ -49,6 +49,8 @@ impl Selection {
                 let hint = "use the files of one team at a time";
                 problems.add(FILES_CONFLICT, at, NO_PATH, message, hint);
             }
+            // Record the file even if nothing is offered: in a prune, having no tags conflicts with
+            // the tags of another file.
             let tags = offered_tags.first().cloned().unwrap_or_default();
             file_without_tags.insert((tags, at));
         }

@@ -44,7 +44,9 @@ pub(super) struct DataFiles {
 }
 
 impl DataFiles {
-    /// Chooses among `others`: the files of a source that are neither executables nor kctl's own.
+    /// Chooses among `others`: the files of a source that were not read as executables or as kctl's
+    /// own. If the user has named only an executable, nothing else was read. `others` then has
+    /// every file and folder beside it, marked as [`OtherFile::Excluded`].
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE` or `LINK_NOT_ALLOWED` for a declared file.
@@ -96,9 +98,9 @@ impl DataFiles {
     }
 }
 
-/// A file that the program may read. Its author may have run it from any directory above the
-/// executable. For the executable `auth/bin/auth`, the file `auth/data/rules.json` has the
-/// `relative` path `data/rules.json`, one level up.
+/// A file that the program may read, or an excluded folder. The author may have run the program
+/// from any directory above the executable. For the executable `auth/bin/auth`, the file
+/// `auth/data/rules.json` has the `relative` path `data/rules.json`, one level up.
 struct Candidate<'a> {
     source_path: &'a str,
     /// Its path from the nearest directory that also contains the executable.
@@ -147,7 +149,8 @@ impl Candidate<'_> {
             let value = arg
                 .rsplit_once('=')
                 .map_or(arg.as_str(), |(_, value)| value);
-            // A candidate may itself be a folder, such as `data/`.
+            // The files of an excluded folder are not listed, so the candidate `data/` stands for
+            // `data/rules.json` too.
             let is_inside_candidate = covers(self.relative, value.trim_start_matches("./"));
             covers(value, self.relative) || is_inside_candidate
         })
@@ -166,8 +169,9 @@ impl Candidate<'_> {
     /// Whether the user should hear that it is left out.
     fn is_worth_a_warning(&self) -> bool {
         match self.file {
-            // Such files, hidden ones for example, are left out on purpose. Only the file with the
-            // server's options is worth a warning.
+            // Such files, hidden ones for example, are left out on purpose. But if the user has
+            // named only the executable, the server's options beside it are excluded too, and the
+            // user should hear that they have no effect.
             OtherFile::Excluded => self.relative == SERVER_FILE,
             _ => !is_build_file(self.relative),
         }

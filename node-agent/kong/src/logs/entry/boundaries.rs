@@ -56,11 +56,12 @@ fn join_forged_pieces(text: &str, pieces: Vec<Piece>) -> Vec<Piece> {
     let mut joined: Vec<Piece> = Vec::with_capacity(pieces.len());
     for piece in pieces {
         joined.push(piece.clone());
-        let Some(decoded) = decode_line_breaks(&text[piece.clone()]) else {
+        let Some(decoded) = decode_if_it_has_line_break(&text[piece.clone()]) else {
             continue;
         };
 
-        // One URL can forge several headers, so go back until a piece has a real one.
+        // One URL can forge several headers. Drop forged pieces, starting with the one just pushed,
+        // until the last one has a real header. That one then covers their text.
         while let Some(last) = joined.last()
             && is_header_quoted(&text[last.clone()], &decoded)
         {
@@ -74,7 +75,7 @@ fn join_forged_pieces(text: &str, pieces: Vec<Piece>) -> Vec<Piece> {
 }
 
 /// Decodes `piece` like a URL; `None` if it has no encoded line break.
-fn decode_line_breaks(piece: &str) -> Option<String> {
+fn decode_if_it_has_line_break(piece: &str) -> Option<String> {
     if !piece.contains("%0A") && !piece.contains("%0a") {
         return None;
     }

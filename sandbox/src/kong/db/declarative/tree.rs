@@ -88,8 +88,9 @@ impl Tree {
     /// Applies the schemas to all entities, and returns their errors. `has_root_errors` says that
     /// the top-level keys of the file have errors.
     ///
-    /// Like Kong, it first validates the entities as they are written. If anything is wrong, it
-    /// validates them again with resolved references, and that second pass decides.
+    /// Like Kong, it first validates the entities as they are written. If anything is wrong, or a
+    /// reference is no plain string, it validates them again with resolved references, and that
+    /// second pass decides.
     pub fn complete(
         &mut self,
         has_root_errors: bool,

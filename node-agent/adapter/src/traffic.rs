@@ -87,7 +87,8 @@ impl Traffic for Kong {
         let mut readings = self.traffic.gauges();
         self.add_requests_and_responses(sampler, &mut readings, log_inputs, master, &mut sample);
 
-        // A Kong that serves no clients has no requests, so its count of zero is complete.
+        // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
+        // complete.
         if !has_proxy(&prepared) {
             sample.is_counted = true;
         }
@@ -193,7 +194,8 @@ impl Kong {
         sampler.worker_set = Some(current);
     }
 
-    /// Adds the workers and their memory to a sample that already has its log entries.
+    /// Adds the workers and their memory to a sample that already has its log entries. Drops the
+    /// logged crashes of workers that still serve.
     fn add_workers(&self, sample: &mut TrafficSample, mut tree: ProcessTree) {
         // List the workers again: one that started a moment ago may have written a log entry.
         let has_entries = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;

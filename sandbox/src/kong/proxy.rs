@@ -106,6 +106,7 @@ fn answer_with_error(request: &LuaRequest, status: u16, message: &str) -> Respon
 
 /// Runs the `rewrite` and `access` phases of every plugin that applies to the request.
 async fn run_request_phases(node: &Node, request: &LuaRequest) -> Result<(), String> {
+    // Despite its name, the Lua function `access` runs both phases.
     let thread = node
         .engine
         .coroutine("access")

@@ -9,7 +9,8 @@
 //! 3. `ConcludeWatch` records what the revision did to the traffic.
 //!
 //! A *grant* is the log position of such a decision. Only a report that quotes the present grant
-//! counts. The [`Fleet`] has the agents' latest reports.
+//! counts, and a command names that grant as its `answer`. The [`Fleet`] has the agents' latest
+//! reports.
 //!
 //! A node is *staying* unless it is being decommissioned, or is ephemeral and has gone silent. A
 //! node or group is *held* while a person has paused all changes on it.
@@ -38,6 +39,8 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
         let configs = &record.configs;
+        // `current()` is `newest()`, unless that revision is empty and Kong has it already. Nothing
+        // is left to write or compare then.
         if configs.current().is_none() {
             continue;
         }
@@ -47,7 +50,7 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
         commands.extend(plan_writing(state, fleet, now, group, configs));
     }
 
-    // Conclude the watches on traffic that are over.
+    // Conclude the watches on traffic that are over, even that of an empty revision.
     for (group, record) in &state.groups {
         if let Some(newest) = record.configs.newest()
             && let Some(Progress::Over(outcome)) =
@@ -139,16 +142,17 @@ fn plan_conclusion(
         return None;
     }
 
-    // Agents skip the configurations of suspended plugins, such as one that is being removed.
+    // Agents skip the configurations of suspended plugins, such as one that is being removed. A
+    // report lists them in `except`, and is outdated if that set has changed since.
     let suspended = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
         let report = report_of(state, fleet, configs, node)?;
-        let has_skipped_other_plugins = report.except != suspended;
-        if !report.is_done() || has_skipped_other_plugins {
+        let is_outdated = report.except != suspended;
+        if !report.is_done() || is_outdated {
             return None;
         }
-        // Wait for each data plane that lacks the revision, unless it has stopped serving requests.
+        // `late` has the data planes that lack the revision. Wait for those that still serve.
         let until = WaitUntil::Stopped;
         if data_planes::find_lagging(state, fleet, now, &report.late, until).is_some() {
             return None;
@@ -160,6 +164,7 @@ fn plan_conclusion(
         group: group.clone(),
         // All reports quote the same grant, because `report_of` accepts no other.
         answer: reports.first()?.grant,
+        // The configurations that Kong has rejected. They do not hold up the revision.
         refused: reports
             .iter()
             .flat_map(|report| report.refused.clone())

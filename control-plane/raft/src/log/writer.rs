@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 use crate::disk::{Disk, DiskWrite};
 use crate::types::TypeConfig;
 
-/// Most requests in one durable write.
+/// Most requests that are taken from the queue at once. Also the number of changes at which a group
+/// is written although nobody waits for it.
 const MAX_GROUP_SIZE: usize = 1_024;
 /// `EX_SOFTWARE` of sysexits.h.
 const EXIT_WRITE_FAILED: i32 = 70;
@@ -88,6 +89,7 @@ impl WriteGroup {
             self.changes.extend(more);
             self.waiting.push(waiter);
         }
+        // Until here, `waiting` has counted all requests. `is_due` needs only the real waiters.
         self.waiting
             .retain(|waiter| !matches!(waiter, WriteWaiter::Nobody));
     }

@@ -43,7 +43,7 @@ struct LoadedVm {
     kong_includes: Function,
     /// Its keys are the files whose main chunk ran to its end.
     executed_files: Table,
-    /// The plugin's globals and schema fields, if judge.lua ran to its end.
+    /// The plugin's valid files, globals and schema fields, if judge.lua ran to its end.
     facts: Option<Table>,
 }
 

@@ -161,6 +161,7 @@ async fn check_field_names(
     mut request: ConfigsRequest,
     values: &Value,
 ) -> Outcome {
+    // The request comes from `set`, so it has exactly one configuration.
     request.configs[0].config = values.to_string();
     let no_files = None;
     let mut report = DiffOutput::new(compare(ctx, &request).await?, no_files);

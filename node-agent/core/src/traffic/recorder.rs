@@ -123,7 +123,8 @@ impl Recorder {
         self.was_busy_before_reload = self.activity.is_busy(now);
     }
 
-    /// If the plugin gets another release, forgets the errors of earlier attempts with that one.
+    /// If the plugin gets another release, marks it as newly loaded, and forgets the errors from
+    /// earlier attempts to roll that release out.
     fn prepare_watch(&mut self, plugin: &PluginName, next_releases: &Releases) {
         let release = next_releases.get(plugin.as_str());
         if release != self.workers.current_releases.get(plugin.as_str()) {

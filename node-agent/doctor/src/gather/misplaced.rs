@@ -128,7 +128,8 @@ fn is_searchable_top_dir(folder: &Path) -> bool {
 }
 
 /// Searches breadth-first for the folder with the files of plugin `name`. It finishes each of the
-/// `start_dirs` before the next, which may contain other installations.
+/// `start_dirs` before the next, which may contain other installations. Finally it looks in
+/// [`other_trees`].
 #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
 pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
     let deadline = Instant::now() + SEARCH_TIMEOUT;

@@ -178,8 +178,8 @@ impl Trials<'_> {
         })
     }
 
-    /// Checks that Kong can render `.kong_env` again, as a reload does. Runs only if that file has
-    /// other `nginx_*` settings than kong.conf, which has been tested already.
+    /// Checks that Kong can render `.kong_env` again, as a reload does. kong.conf has been tested
+    /// already, so this runs only if the two files differ in `nginx_*` settings.
     async fn render_prepared_conf(&self, facts: &mut Facts) {
         let Some(Ok(rendered)) = &facts.rendered else {
             return;

@@ -214,6 +214,7 @@ fn spawn(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     if geteuid().is_root() {
+        // `nobody` also replaces a `user` that is root itself.
         let (user, group) = user.filter(|(user, _)| *user != 0).unwrap_or(NOBODY);
         command.uid(user).gid(group);
     }

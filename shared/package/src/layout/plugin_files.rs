@@ -20,8 +20,8 @@ use crate::path::ENTRY_POINTS;
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::{Listing, Node, Tree};
 
-/// Stands for the name of a bare plugin, which is guessed only later. So only a rockspec that lists
-/// no modules can be that plugin's.
+/// Stands for the name of a bare plugin, which is guessed only later. No module has this name, so
+/// [`find_rockspec`] can only find a rockspec that lists no modules.
 const UNKNOWN_NAME: &str = "";
 
 /// The files of the plugin that was chosen, before they are taken out of the tree.

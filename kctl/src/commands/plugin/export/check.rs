@@ -123,7 +123,8 @@ pub fn check_no_conflicts(releases: &[Release]) -> Outcome {
     Ok(())
 }
 
-/// The Kong to resolve and lint for: the one on this machine, else the one of `--kong`.
+/// The Kong to resolve and lint for: the one on this machine, else the one of `--kong`. They cannot
+/// disagree, because [`LocalKong::find`] ignores a Kong of another version than `wanted`.
 pub fn choose_kong(kong: Option<&LocalKong>, wanted: Option<KongTarget>) -> Option<KnownKong> {
     kong.map(|kong| kong.known.clone())
         .or(wanted.map(KnownKong::from))
@@ -185,11 +186,12 @@ impl LocalKong {
             Preflight::Parse
         };
         // kong.conf lists the plugins already, so the preflight has none to add.
+        let no_added_plugins = WantedPlugins::default();
         let no_config_checks = Default::default();
         let check = self
             .kong
             .adapter
-            .preflight(&WantedPlugins::default(), preflight, &no_config_checks)
+            .preflight(&no_added_plugins, preflight, &no_config_checks)
             .await
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 

@@ -276,8 +276,9 @@ impl Kong {
         let old_count = baseline.tree.serving().count().max(1);
         let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
         if is_replacement_unfinished {
-            // This call always fails here. It spares each poll from reading the prepared
-            // configuration; the old number of workers is good enough for the error message.
+            // `check_worker_set` rejects an unfinished set whatever size it expects, so this
+            // returns its error. Passing the old size spares each poll from reading the real one
+            // below.
             check_worker_set(tree, old_count, is_new)?;
         }
         let prepared = self.read_prepared()?;

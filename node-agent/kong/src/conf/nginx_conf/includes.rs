@@ -68,7 +68,8 @@ impl Reader<'_> {
         }
     }
 
-    /// `None` if the file is unreadable, or if too many were read already.
+    /// Reads as much of the file as the limits on bytes allow. `None` if it is unreadable, or if
+    /// too many files were read already.
     fn read(&mut self, path: &Path) -> Option<String> {
         if self.files_left == 0 {
             return None;

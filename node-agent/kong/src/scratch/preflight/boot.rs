@@ -63,7 +63,7 @@ impl PreflightRunner<'_> {
             Entrance::Ports(listeners, secret),
         )?;
         kong.prepare(settings).await?;
-        // A seal would deny this Kong the network and the node's files.
+        // This Kong gets no *seal*, which would deny it the network and the node's files.
         let no_seal = None;
         kong.start(no_seal).await?;
 
@@ -139,7 +139,7 @@ async fn wait_for_admin_api(
     loop {
         match api.root().await {
             Ok(_) => return Ok(()),
-            // A refusal also shows that the workers run.
+            // Kong has answered, though only to deny access. That too shows that its workers run.
             Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => {}
             Err(failure) => return Err(failure),

@@ -148,7 +148,8 @@ fn find_failure(
     Some(Failure::new(Code::PROBE_FAILED, probe_failure))
 }
 
-/// Finds the release's most frequent error that the former release did not have.
+/// Finds the release's most frequent error that the former release did not have. Skips errors that
+/// name no plugin, because they may come from any.
 fn find_new_error(round: &PlanningRound<'_>, watch: &Watch) -> Option<Failure> {
     let error = watch
         .errors

@@ -66,7 +66,7 @@ pub(super) fn find_rises(
 }
 
 fn has_only_quick_successes(counts: RouteCounts) -> bool {
-    // `slower` is a cumulative histogram of durations.
+    // `slower[n]` counts the answers that took longer than the nth of several rising bounds.
     let above_lowest_time_bound = counts.slower[0];
     u64::from(counts.successes) == counts.answers() && above_lowest_time_bound == 0
 }
@@ -139,7 +139,7 @@ struct Evidence<'a> {
     spans: &'a [Span],
     since: RouteCounts,
     whole_past: &'a [Stretch],
-    /// The past since the symptom's share last turned, and its sum.
+    /// The part of `whole_past` that [`select_own_past`] has chosen, and its sum.
     past: &'a [Stretch],
     before: Stretch,
     peers_before: RouteCounts,
@@ -197,6 +197,7 @@ impl<'a> Evidence<'a> {
         Some(Finding {
             harm: self.symptom.harm_in(self.since),
             certainty,
+            // For how long a mere suspicion extends the watch.
             patience: self.choose_patience(),
             figures: self
                 .symptom

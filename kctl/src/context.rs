@@ -81,7 +81,7 @@ impl Context {
         };
         let pin = self.parse_token().and_then(|token| token.pin());
         let pins = pin.into_iter().collect();
-        // With one https:// endpoint, always use TLS. A leader may still be named with http:// if
+        // If any endpoint has https://, always use TLS. A leader may still be named with http:// if
         // its cluster was encrypted after it was created.
         let always_use_tls = self.endpoints.iter().any(|url| endpoint::is_encrypted(url));
         Keys::new(Material {

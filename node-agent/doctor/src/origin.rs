@@ -12,7 +12,7 @@ use kctl_kong::environment::variable;
 
 use super::facts::{Conf, Facts};
 
-/// If at least so many settings differ from the file, Kong was started with another file.
+/// If at least so many of the file's settings run with other values, that points to another file.
 const OTHER_FILE_THRESHOLD: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

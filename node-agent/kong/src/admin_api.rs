@@ -261,8 +261,8 @@ impl AdminApi {
         Ok(())
     }
 
-    /// The name of the service, route, consumer or consumer group that a plugin entity is attached
-    /// to.
+    /// The name of the service, route, consumer or consumer group with this `id`. `kind` says which
+    /// of these it is, in the singular.
     ///
     /// # Errors
     /// As [`Self::root`].

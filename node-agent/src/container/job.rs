@@ -54,6 +54,7 @@ pub async fn run(
             break code;
         }
 
+        // The loop goes on after the signal, until the job has exited.
         if errors.detect_retry(&Stderr::read(stderr_copy)) {
             tracing::warn!(
                 "ending the command, because it retries a Kong that lacks a plugin or cannot \

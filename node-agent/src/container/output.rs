@@ -22,7 +22,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 const QUEUE_CHUNKS: usize = 256;
 /// The copy is rotated at this size. One former file stays.
 const ROTATE_AT_BYTES: usize = 4 << 20;
-/// Pause while the container's own stream is full and does not block.
+/// Pause before another write to a full, non-blocking stream, and between the checks of [`flush`].
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// How long the rest of the stream may take at the end.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

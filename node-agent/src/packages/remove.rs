@@ -41,8 +41,8 @@ impl Packages {
             .is_some_and(|placements| placements.iter().any(has_same_files))
     }
 
-    /// Removes a placement by its method. Renames it out of the way first, so that no partial
-    /// release is ever on a Lua path.
+    /// Removes a placement by its method. Its slot is renamed before it is deleted, so that Kong
+    /// never sees a partial release there. A shared tree is changed in place.
     ///
     /// # Errors
     /// `PLACING_FAILED`, `LUAROCKS_…`, `TREE_…`, `REMOVE_INCOMPLETE`.

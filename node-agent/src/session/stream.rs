@@ -136,8 +136,8 @@ impl<'a> OpenStream<'a> {
     }
 
     /// Handles a message of the leader. Jobs get tasks of their own, so that the stream continues.
-    /// The session of the boot gate, which only fetches a spec before Kong starts, has no
-    /// `monitor`, `references` or `configs`, and ignores their jobs.
+    /// A session that only fetches a spec before Kong starts has no `monitor`, `references` or
+    /// `configs`, and ignores their jobs.
     async fn handle(&mut self, body: ControlBody) -> Result<(), SessionEnd> {
         let session = self.session;
         match body {
@@ -216,7 +216,8 @@ impl<'a> OpenStream<'a> {
         }
     }
 
-    /// Renews the node's certificate if that is due. Ends the stream if the leader has to see it.
+    /// Renews the node's certificate if that is due. Ends the stream if the agent must reconnect to
+    /// present the new one.
     async fn renew_certificate(&self) -> Result<(), SessionEnd> {
         let Session {
             certificates,

@@ -53,6 +53,7 @@ pub fn is_name(text: &str) -> bool {
 
 /// Whether the text is `NAME` or `USER/NAME`.
 pub fn is_full_name(text: &str) -> bool {
+    // `split_name` checks the user. It leaves an invalid one in the name, where its `/` fails.
     is_name(split_name(text).1)
 }
 

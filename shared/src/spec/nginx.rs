@@ -3,8 +3,8 @@
 //!
 //! Kong writes `<directive> <value>;` into the block for each. A key counts once in kong.conf, so
 //! several directives of one name are written as one value, `a 1m; lua_shared_dict b 1m`, which
-//! nginx reads as two (see Kong's `conf_loader/parse.lua` and `templates/nginx_kong.lua`). Here
-//! each is a setting of its own.
+//! nginx reads as two (see Kong's `conf_loader/parse.lua` and `templates/nginx_kong.lua`). In kctl,
+//! each directive is an [`NginxSetting`] of its own.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,8 +33,8 @@ const BLOCKS: [&str; 11] = [
     "sproxy",
     "supstream",
 ];
-/// Directives that only the node's owner may set, because they decide how and as which user Kong
-/// runs.
+/// Directives that only the node's owner may set in the blocks `main`, `http` and `stream`, because
+/// they decide how and as which user Kong runs.
 const RESERVED_DIRECTIVES: [&str; 6] = [
     "daemon",
     "pid",

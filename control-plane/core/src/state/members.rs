@@ -133,7 +133,7 @@ pub fn record_configuration(
     update_standings(state, raft_members, voters);
 
     // An audit record needs a timestamp, but Raft's first log entry has none. That entry lists the
-    // members that found the cluster, and `record_founding` audits them with the first command.
+    // cluster's founding members, and `record_founding` audits them with the first command.
     let is_founding = state.is_new() && raft_members.values().any(|address| address.founding);
     if !is_founding {
         let learners = raft_members.keys().filter(|id| !voters.contains(id));

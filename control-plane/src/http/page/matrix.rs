@@ -151,7 +151,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The state of a node's Kong. What a silent agent last reported may no longer be true.
+/// The state of a node's Kong. If its agent is silent, the last reported problem is still shown,
+/// but "ready" becomes "unknown".
 pub(super) fn kong_state(node: &NodeView) -> StateBadge<'_> {
     // The view has `last_seen` only for a silent agent.
     let is_silent = node.last_seen.is_some();

@@ -182,7 +182,8 @@ fn describe_unhealthy_nodes(view: &StatusView, nodes_with_errors: usize) -> Vec<
 
     // These Kongs would fail to start again, for example because a plugin in use is not enabled.
     let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
-    // Being lost counts as an error, but lost nodes have their remark already.
+    // Being lost counts as an error, but lost nodes have their remark already. So errors get a
+    // remark only if further nodes have some. Its number then includes the lost ones.
     let has_other_errors = nodes_with_errors > count_nodes(view, &NodeState::Lost);
     if would_not_restart > 0 {
         remarks.push(format!("{would_not_restart} would not restart"));

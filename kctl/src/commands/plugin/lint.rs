@@ -126,6 +126,8 @@ impl SourceLinter<'_> {
         }
     }
 
+    /// Lints a packed plugin. Having the name of one of Kong's bundled plugins counts as an error
+    /// in packing.
     fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
         let report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
         Ok(match self.kong.ensure_not_bundled(&loaded.package.plugin) {

@@ -89,6 +89,7 @@ impl Kong {
             return Ok(());
         };
         self.changes.migration_facts().finish_failure = None;
+        // `up` calls this to record that a `finish` is outstanding.
         let record_unfinished = || self.state_file.set_migrating(true);
         migrations.up(record_unfinished).await
     }

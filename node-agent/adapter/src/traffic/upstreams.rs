@@ -19,7 +19,8 @@ use super::batch::Batch;
 
 /// Even an unbuffered response may be one sample behind its failure.
 const MIN_WAIT_MS: u64 = 1_000;
-/// A failure whose retry succeeded never gets its response.
+/// Caps the source's delay. Failures must expire, because one whose retry succeeded never gets a
+/// gateway error.
 const MAX_WAIT_MS: u64 = 300_000;
 
 /// The number of failures on each route.

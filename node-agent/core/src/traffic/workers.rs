@@ -16,7 +16,8 @@ use kctl_shared::time::Timestamp;
 
 use crate::gateway::TrafficSample;
 
-/// A new worker within this time after a crash or a reload is attributed to that event.
+/// A new worker within this time after a crash or a reload is attributed to that event. A replaced
+/// worker is also remembered for this long after its exit.
 const SAME_CAUSE_MS: u64 = 3_000;
 
 /// The digest of each plugin's release, by the plugin's name.
@@ -28,6 +29,7 @@ pub struct Workers {
     pub current_releases: Releases,
     /// What the workers of the reload in progress will run.
     pub next_releases: Option<Releases>,
+    /// The workers with `current_releases`, including those that crashed in the latest sample.
     serving: BTreeSet<i32>,
     replaced: BTreeMap<i32, ReplacedWorker>,
     crashed_at: Option<Timestamp>,

@@ -142,6 +142,7 @@ impl Rehearser<'_> {
             return Ok(Comparison::new(first_verdict, new_runs));
         }
 
+        // The rerun of the former release repeats the requests whose results differed.
         let with_repeats = schedule.repeating(differing_requests);
         let rerun_former = self.rerun_and_stop(former_kong, former, &with_repeats);
         if first_verdict.has_failures() {
@@ -156,7 +157,7 @@ impl Rehearser<'_> {
         Ok(Comparison::new(verdict, new_runs))
     }
 
-    /// Runs two Kongs at the same time, if there is memory for both.
+    /// Runs two Kongs at the same time if there is memory for both, and otherwise in this order.
     async fn run_both<A: Future, B: Future>(&self, first: A, second: B) -> (A::Output, B::Output) {
         if memory::available() / 2 > self.launcher.required_memory {
             tokio::join!(first, second)

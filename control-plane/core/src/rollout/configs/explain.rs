@@ -70,7 +70,8 @@ impl Delay {
     }
 }
 
-/// Finds a *hold*, a person's order not to change the group or one of its writers.
+/// Finds a *hold*, a person's order not to change the group or a node. A node's hold is reported
+/// only with declarative files, where no other node can write in its place.
 fn find_hold(state: &ClusterState, group: &GroupName, configs: &Configs) -> Option<Delay> {
     if state.is_group_held(group) {
         let message = format!("group {group} is held; to continue: kctl group unhold {group}");

@@ -103,6 +103,7 @@ pub fn find_reject_reason(
     let accepted_at_index = registered.since.index;
     let has_reported_since_accepted = known_generation > accepted_at_index;
     let is_behind_own_report = has_reported_since_accepted && generation < known_generation;
+    // The node has completed a step that was ordered after `generation`.
     let is_behind_verified_step = has_outdated_state(state, node, generation);
     (is_behind_own_report || is_behind_verified_step).then_some(RejectReason::RolledBack)
 }

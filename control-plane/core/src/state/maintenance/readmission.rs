@@ -87,7 +87,7 @@ pub(super) fn readmit(
     Ok(())
 }
 
-/// Makes the node start over in each step that is not over, unless the step may skip the node.
+/// Makes the node start over in each step that is not over, unless it was excused from that step.
 fn reset_progress(operation: &mut Operation, node: &NodeId) {
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         if let Some(entry) = step.nodes.get_mut(node)

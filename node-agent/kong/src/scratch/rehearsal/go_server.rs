@@ -84,8 +84,8 @@ impl GoServer {
 
     async fn wait_until_listening(&mut self, socket: &Path) -> Result<(), String> {
         while UnixStream::connect(socket).await.is_err() {
+            // Check before the pause, so that the last output of an exited server can still arrive.
             let has_exited = self.has_exited();
-            // After an exit, this lets its last output arrive.
             tokio::time::sleep(POLL_INTERVAL).await;
             if has_exited {
                 return Err(format!("it exited. {}", self.take_output().trim()));

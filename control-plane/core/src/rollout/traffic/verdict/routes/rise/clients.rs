@@ -81,8 +81,8 @@ impl Evidence<'_> {
         were_steady_here || (self.before.counts.denials > 0 && self.do_peers_deny())
     }
 
-    /// Whether peers deny about as many requests as this node did, and as they did before. If they
-    /// deny more now, the reload may have sent a denied client to them.
+    /// Whether peers denied at least half the share that this node did, and still deny some. If
+    /// they deny more now, the reload may have sent a denied client to them.
     fn do_peers_deny(&self) -> bool {
         let own_before = denial_share(self.before.counts);
         let peers_before = denial_share(self.peers_before);
@@ -145,6 +145,7 @@ impl Evidence<'_> {
         // Peers can refute that by having no success at all. Their successes prove nothing, because
         // in the last wave they have the new release too.
         let on_peers = self.sum_peer_answers_after_change(subject);
+        // The peers need as many answers as this node had, but `STRAY_ONE_IN` are always enough.
         let min_answers = latest.answers().min(STRAY_ONE_IN);
         let do_peers_deny_all = on_peers.answers() >= min_answers && on_peers.successes == 0;
         !do_peers_deny_all
@@ -187,6 +188,7 @@ impl Evidence<'_> {
         let is_sure_loss = expected - successes >= LOSS_DEVIATIONS * expected.sqrt();
         let has_new_clients =
             self.since.answers() as f64 > NEW_CLIENTS_RATE * self.extrapolate(before.answers());
+        // If the traffic has surged, a bot is the likely cause, so the loss must be beyond chance.
         have_successes_fallen && (is_sure_loss || !has_new_clients)
     }
 

@@ -130,7 +130,8 @@ impl Config {
 
     fn check(&self) -> Result<(), Fault> {
         for address in [self.listen.grpc, self.listen.http, self.listen.raft] {
-            endpoint::check_bind(address, self.insecure || self.is_encrypted())?;
+            let may_leave_loopback = self.insecure || self.is_encrypted();
+            endpoint::check_bind(address, may_leave_loopback)?;
         }
 
         let members = self.members()?;

@@ -154,14 +154,14 @@ impl OperationService for Api {
 
             while !last.has_ended() {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
-                let has_lost_leadership = tokio::select! {
+                let stops_leading = tokio::select! {
                     () = api.shutdown.cancelled() => true,
                     () = api.consensus.wait_until_deposed() => true,
                     _ = applied.changed() => false,
                     _ = inventory.changed() => false,
                     _ = report.changed() => false,
                 };
-                if has_lost_leadership {
+                if stops_leading {
                     Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
                 }
 

@@ -225,7 +225,7 @@ pub fn md5(bytes: &[u8]) -> String {
 /// A gzipped tar with one folder in which the rockspec and `kong/plugins/NAME` lie.
 ///
 /// # Errors
-/// A path longer than tar's 100 bytes would need an extension that old tools lack.
+/// None in practice: it writes to memory.
 pub fn write_archive(package: &Package) -> io::Result<Vec<u8>> {
     let root = stem(package);
     let gz = ::flate2::GzBuilder::new()

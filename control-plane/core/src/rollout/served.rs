@@ -191,13 +191,13 @@ fn is_worth_waiting_for(round: &PlanningRound<'_>, obstacle: &Failure) -> bool {
     !is_declarative_file_error(&obstacle.code) && round.now.since(since) < deadline_ms
 }
 
-/// The configurations of the operation's plugin that Kong has newly rejected.
+/// The configurations of the operation's plugin that Kong has rejected.
 fn find_refused_configs(
     round: &PlanningRound<'_>,
     report: &ConfigReport,
 ) -> BTreeMap<String, Failure> {
     // Both maps are by id. `refused` has Kong's reasons, and `lacking` names the plugin of each
-    // newly rejected configuration.
+    // rejected configuration whose operation is finishing.
     let mut refused = report.refused.clone();
     refused.retain(|id, _| {
         report

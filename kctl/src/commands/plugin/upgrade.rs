@@ -266,7 +266,8 @@ fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> O
     }
     // In an upgrade from `1.0-1` to `1.0-2`, the installed release has taken the version `1.0`, so
     // the new one needs its revision.
-    let needs_revision = release_version(rock_version, plugin) != rock_version.release();
+    let default_version = rock_version.release();
+    let needs_revision = release_version(rock_version, plugin) != default_version;
     needs_revision.then(|| rock_version.to_string())
 }
 

@@ -113,7 +113,7 @@ impl Kong {
     }
 
     /// Fills the cache of [`Self::infer_environment`] before a change, whose plugins are not known
-    /// yet. It ignores failures, because the change itself renders again and reports them.
+    /// yet. Any failure only gives `None`, because the change itself renders again and reports it.
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
         let conf = self.read_conf().ok()?;
         let prepared = self.read_prepared().ok()?;
@@ -161,7 +161,8 @@ impl Kong {
         // Settings may differ because another version of Kong was installed meanwhile. Say so then.
         let inferred = inferred.map_err(|failure| self.runtime.explain_by_upgrade(failure))?;
         // In a container, also pass on the variables that Kong was started with, because
-        // migrations read `KONG_DATABASE` from the result.
+        // migrations read `KONG_DATABASE` from the result. The inferred values come last and win,
+        // because they reproduce the running settings.
         Ok(supervised::environment()
             .into_iter()
             .chain(inferred)

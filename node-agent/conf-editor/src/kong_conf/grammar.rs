@@ -10,7 +10,7 @@
 //! - Comment lines and blank lines do not end a continuation.
 //! - An unfinished continuation at the end of the file is lost.
 //! - After a section header, keys are no longer at the top level.
-//! - `#` ends a value, unless a backslash stands right before it. Quotes mean nothing.
+//! - `#` ends a value, even in quotes. Only some versions of Kong let a backslash escape it.
 //! - The last of several equal keys wins.
 //! - A value that looks like a number becomes one.
 

@@ -77,9 +77,9 @@ impl Manifest {
         result.is_ok().then_some(manifest)
     }
 
-    /// The installed rock that meets a dependency of Kong; `None` for what LuaJIT or OpenResty
-    /// provide.
-    fn resolve_dependency(&self, name: &str) -> Option<Rock> {
+    /// The installed rock of this name, in the version that Kong uses. `None` for a dependency that
+    /// is no rock, because LuaJIT or OpenResty provides it.
+    fn find_installed(&self, name: &str) -> Option<Rock> {
         let versions = self.versions.get(name)?;
         let version = match self.chosen.get(name) {
             Some(chosen) if versions.contains(chosen) => chosen,
@@ -108,7 +108,7 @@ impl Manifest {
         });
 
         let mut top_level: Vec<Rock> = bundled_handlers
-            .filter_map(|(_, rock)| self.resolve_dependency(rock))
+            .filter_map(|(_, rock)| self.find_installed(rock))
             .collect();
         top_level.push((KONG.to_owned(), kong.clone()));
         Some(self.collect_with_dependencies(top_level))
@@ -122,7 +122,7 @@ impl Manifest {
             if let Entry::Vacant(entry) = rocks.entry(name.clone()) {
                 entry.insert(version.clone());
                 let names = self.dependencies.get(&rock).into_iter().flatten();
-                to_visit.extend(names.filter_map(|name| self.resolve_dependency(name)));
+                to_visit.extend(names.filter_map(|name| self.find_installed(name)));
             }
         }
         rocks

@@ -23,7 +23,8 @@ impl RockTree<'_> {
     ) -> Result<(), Failure> {
         let claim = self.read_claim();
         let wanted = Rock::of(self.plugin, &package.version);
-        // Others have installed exactly this release, which kctl can use as it is.
+        // Others have installed exactly this release, which kctl can use as it is. The loop must
+        // run even then, because further rocks may have modules of the plugin too.
         let can_use_foreign_rock = claim.is_none()
             && wanted.dir(self.tree).is_dir()
             && self.has_release(&package.digest());

@@ -35,8 +35,9 @@ const DOTENV: &str = ".env";
 /// The files of a source, by their paths within it.
 #[derive(Debug, Default)]
 pub(super) struct GoFiles {
-    /// Executables for any system, and kctl's own files.
+    /// Executables of go-pdk for any system, and kctl's own files.
     pub files: BTreeMap<String, Vec<u8>>,
+    /// The remaining files. A folder beside a named executable is listed too, as `NAME/`.
     pub others: BTreeMap<String, OtherFile>,
     /// A plugin for go-pluginserver, the form of Kong 2.0.
     pub shared_object: Option<String>,
@@ -110,6 +111,7 @@ impl GoFiles {
             match read_if_relevant(path, &name)? {
                 // A file that is not relevant itself may be an archive.
                 None => go_files.add_archive(path),
+                // A library is never the plugin's executable, so `add_relevant` only notes it.
                 Some(bytes) if path::is_native_library(&name) => go_files.add_relevant(name, bytes),
                 // The user named this program, so skip the search for `GO_PDK_MARKER`. A
                 // compressed executable would hide it.

@@ -148,7 +148,7 @@ impl<'a> NodeTraffic<'a> {
         let mut findings = self.judge_whole_node(change.changed_at, peers);
         findings.extend(self.find_side_effect(state, change.group, change.changed_at, peers));
         let on_routes = self.judge_changed_routes(state, change, peers);
-        // Both branches keep all findings. The list that tells more goes first.
+        // Both branches keep all findings. The more telling list goes first, to win ties below.
         if self.do_routes_differ_from_node(change) {
             findings = locate_on_routes(findings, on_routes);
         } else {

@@ -44,6 +44,7 @@ pub(super) fn watched_since(operation: &Operation) -> Option<Timestamp> {
             .steps_of(StepKind::Disable)
             .find_map(|wave| wave.started_at)
     } else {
+        // The deletion of the entities already affects clients, so count from the first step.
         operation.steps.iter().find_map(|step| step.started_at)
     }
 }

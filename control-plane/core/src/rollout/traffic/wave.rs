@@ -46,6 +46,7 @@ pub(in crate::rollout) fn check_watches(
     round: &PlanningRound<'_>,
     step: &Step,
 ) -> Option<WaitingOn> {
+    // The first check applies only to the waves of a removal, and the others only to the rest.
     removal::check_watch_after_wave(round, step)
         .or_else(|| check_own_watches(round, step))
         .or_else(|| check_sibling_watches(round, step))
@@ -116,7 +117,7 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
         return Some(wait_for(node, entry, message));
     }
 
-    // All nodes have had enough requests, but a single route may need more time.
+    // No node as a whole is watched any more, but a single route may need more time.
     let (node, entry) = wave_watch.find_open_route_watch(wave)?;
     let seconds = ROUTE_WATCH_MS / 1000;
     let message =

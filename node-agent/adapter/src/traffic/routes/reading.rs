@@ -42,6 +42,7 @@ impl Kong {
         }
     }
 
+    /// The time since the access log was last written; `None` if it is empty or cannot be found.
     fn find_age_of_last_request(&self) -> Option<Duration> {
         let prepared = self.read_prepared_cached().ok()?;
         let master = self.running_processes().ok()?.master.pid;
@@ -139,12 +140,13 @@ impl Kong {
         watches: &RouteWatches,
     ) -> Result<Outcome, Failure> {
         let plugins = PluginScopes::read(workspaces, watches).await?;
-        // Without requests, the table is needed only if a watched plugin is configured.
-        let has_no_requests = self.traffic.routes().need.get() == Need::Nothing;
+        // Unless requests call for a new table, only a watch that selects something needs one.
+        let has_no_need_from_requests = self.traffic.routes().need.get() == Need::Nothing;
         let selects_nothing = watches
             .values()
             .all(|selector| plugins.selects_nothing(selector));
-        if has_no_requests && selects_nothing {
+        if has_no_need_from_requests && selects_nothing {
+            // Answer the watches from the old table.
             self.traffic.routes().look_up(watches, &plugins);
             return Ok(Outcome::Skipped);
         }

@@ -143,12 +143,13 @@ impl PreflightRunner<'_> {
         {
             parsed = self.parse(&lua_only).await?;
         }
-        self.pass_with_warning(parsed, obstacle)
+        self.fail_or_pass_with_warning(parsed, obstacle)
     }
 
     /// Lets the list pass with a warning that says how much was checked, unless `parsed` shows a
-    /// fault of the plugins or their configurations.
-    fn pass_with_warning(
+    /// fault of the plugins, or of a configuration that kctl has read from Kong. If Kong rejects
+    /// the node's own declarative file, its configurations only count as unchecked.
+    fn fail_or_pass_with_warning(
         &self,
         parsed: ParseOutcome,
         obstacle: Failure,

@@ -30,24 +30,27 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Adds the problems to those that the comparison with Kong has found, without duplicates.
+    /// Adds the problems to those that the comparison with Kong has found, except duplicates and
+    /// those that cannot be judged yet.
     pub fn add_problems_to(&self, comparison: &mut ConfigComparison) {
         let invalid_indexes: BTreeSet<_> = comparison
             .problems
             .iter()
             .map(|problem| problem.index)
             .collect();
+        let is_request_valid = invalid_indexes.is_empty();
         for problem in &self.problems {
-            let is_superseded = match problem.index {
-                // The comparison's own problem for this configuration has better advice.
-                Some(_) => invalid_indexes.contains(&problem.index),
-                // The request may replace the rejected values. That is unknown while it has an
-                // invalid configuration, because the comparison pairs that with nothing in Kong.
-                None => !invalid_indexes.is_empty(),
-            };
-            if !is_superseded {
-                comparison.problems.push(problem.clone());
+            let is_about_inherited_config = problem.index.is_none();
+            if is_about_inherited_config && !is_request_valid {
+                // This cannot be judged yet. Only a valid request shows which of the inherited
+                // configurations it replaces.
+                continue;
             }
+            if invalid_indexes.contains(&problem.index) {
+                // The comparison's own problem for this configuration has better advice.
+                continue;
+            }
+            comparison.problems.push(problem.clone());
         }
     }
 

@@ -9,6 +9,7 @@
 //!
 //! A *proof* is the check that the running Kong has loaded a list of plugins; the last list that
 //! passed it is the *proven* one. A *link directory* has links to the files of one such list.
+//! To *enact* a list is to reload Kong with it, and then prove it.
 //! *Old workers* are nginx workers from before a reload that still finish their requests.
 
 mod drain;
@@ -200,7 +201,8 @@ impl Agent {
         state.repairs.record_action(&action, &observed);
         self.execute(action, spec, &observed).await;
 
-        // A successful change ends with a proof, which the next turn need not repeat.
+        // A change that has stored a new proven list has just passed its proof. Cache that, so that
+        // the next turn need not repeat it.
         let proven_now = &self.ledger.record().proven;
         if changes_running_kong && *proven_now != observed.proven {
             state

@@ -27,7 +27,8 @@ use crate::state::{find_conflict, leftovers};
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     let mut spec = NodeSpec::empty(node.clone(), state.epoch, state.generation);
-    // A node that was approved to move here may leave its former cluster, which has this epoch.
+    // An *epoch* identifies a cluster. If a person has approved that the node moves here, name the
+    // epoch of its former cluster, so that its agent may leave that one.
     spec.supersedes = state.approved.get(node).copied();
     let Some(record) = state.nodes.get(node) else {
         return spec;
@@ -38,7 +39,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
     // A node that leaves the cluster either keeps its plugins or removes them all.
     if record.keeps_plugins() {
-        // Agents of every version leave the plugins alone that a spec does not name.
+        // `released` tells the agent to stop managing the plugins. The spec also names none of
+        // them, so that an older agent, which lacks that field, leaves them alone too.
         return NodeSpec {
             released: true,
             ..spec
@@ -86,8 +88,8 @@ fn add_group_state(
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, spec);
 
-    // Several operations may have a task for the node, which can take only one. Older members
-    // choose that of the last plugin, and all members must derive the same spec.
+    // Several operations may have a task for the node, which can take only one. `rev` lets the last
+    // plugin win a tie, because older members choose that one, and all must derive the same spec.
     spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
     // Without such a task, the node may search Kong for entities of the leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {

@@ -185,7 +185,7 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
 
-        // A dry run on a frozen node or group would keep its plugin locked.
+        // While a person holds (freezes) its node or group, a dry run would keep its plugin locked.
         if let Some(abort) = rehearsal::plan_abort_of_held_dry_run(self, step) {
             return Some(abort);
         }
@@ -323,6 +323,7 @@ impl<'a> PlanningRound<'a> {
         let traffic_summary = traffic::summary::describe_step(self, step);
         // Some barriers of a removal rest on a scan for entities. The command names that scan's
         // grant, so that members reject the command if the scan is out of date.
+        // If no scan is needed, it names the zero grant, because `None` would turn that check off.
         let no_scan = Grant::default();
         let scan_grant = fence::required_scan(self.state, self.operation, self.operation.cursor)
             .unwrap_or(no_scan);

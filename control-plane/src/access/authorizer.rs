@@ -239,10 +239,14 @@ impl Authorizer {
         certificate: CertificateStatus,
     ) -> Result<Caller, Fault> {
         let verified = match certificate {
-            CertificateStatus::Expired { shown, at, .. }
-                if rule.endpoint == RENEW_METHOD && self.may_renew(&shown.holder.subject, at) =>
+            CertificateStatus::Expired {
+                shown: expired,
+                at: expired_at,
+                ..
+            } if rule.endpoint == RENEW_METHOD
+                && self.may_renew(&expired.holder.subject, expired_at) =>
             {
-                shown
+                expired
             }
             other => other.into_valid()?,
         };
@@ -308,7 +312,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
         .then_some(token.trim())
 }
 
-/// The name that a client gives itself in a cluster without credentials. Nothing verifies it.
+/// The name that a caller without credentials gives itself. Nothing verifies it.
 fn claimed_name(headers: &HeaderMap) -> String {
     let claim = headers
         .get(CLIENT_METADATA_KEY)

@@ -78,6 +78,7 @@ where
         };
         let peer = request.extensions().get::<ConnectionPeer>();
         let headers = request.headers();
+        // A gRPC call has its token only in the headers.
         let fallback_token = None;
         let (caller, permit) = match self
             .authorizer

@@ -314,7 +314,8 @@ impl AgentStream {
     }
 }
 
-/// The next message of an agent; `None` once its stream has ended or failed. Cancel-safe.
+/// The next message of an agent; `None` if it has no body, or the stream has ended or failed.
+/// Cancel-safe.
 async fn receive(incoming: &mut Streaming<pb::AgentMessage>) -> Option<Box<FromAgent>> {
     match incoming.message().await {
         Ok(Some(message)) => message.body.map(Box::new),

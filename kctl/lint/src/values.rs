@@ -23,10 +23,11 @@ pub enum SchemaReading {
 pub struct KnownSchema {
     /// As Kong's Admin API would show it.
     pub schema: Value,
-    /// The files of the release that ran.
+    /// The release's Lua files that were executed to load the schema.
     pub files: Vec<String>,
     /// Fields whose rules come from modules that the linter lacks.
     pub simulated: Vec<String>,
+    /// One for each configuration that was validated; empty from [`read_schema`].
     verdicts: Vec<ValueVerdict>,
 }
 
@@ -34,7 +35,7 @@ pub struct KnownSchema {
 #[derive(Debug, Deserialize)]
 pub struct UnknownSchema {
     pub reason: String,
-    /// The files of the release that ran. Empty unless they ran to their end.
+    /// As [`KnownSchema::files`], but empty if their execution did not finish.
     pub files: Vec<String>,
 }
 
@@ -110,6 +111,7 @@ fn run(
     let lua = go_plugin::as_lua(loaded);
     let (mut job, files) = check::build_job(lua.as_ref().unwrap_or(loaded), kong);
     job.configs = configs.to_vec();
+    // The child's JSON is itself a `Result`. The `?` is only for a child that cannot start.
     let answer: Result<KnownSchema, UnknownSchema> =
         run_and_parse(&Job::Validate(job), &files, |why_no_answer| {
             Err(UnknownSchema::new(why_no_answer))

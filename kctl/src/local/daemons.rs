@@ -173,7 +173,7 @@ impl Daemons {
         Ok(self.kong_facts.borrow().clone().unwrap_or_default())
     }
 
-    /// Returns once a daemon has ended by itself.
+    /// Returns the error of a daemon, once one has failed or crashed.
     pub async fn wait_for_failure(&self) -> Fault {
         let mut failures = self.failure.clone();
         let failure = failures
@@ -184,6 +184,7 @@ impl Daemons {
         failure.unwrap_or_else(crash_error)
     }
 
+    /// Stops the agent. The member runs until the process ends.
     pub fn stop(self) {
         self.stop.cancel();
         let _crashed = self.agent.join();

@@ -77,6 +77,7 @@ impl KongSettings {
                 .unwrap_or_default()
                 .to_lowercase();
             if EDITED.contains(&key.as_str()) {
+                // These variables are in `moved` already, so a value that cannot move is an error.
                 // Kong accepts a list over several lines, as YAML's block scalars make them.
                 let line: String = value.lines().map(str::trim).collect();
                 conf = conf.with_value(&key, &line).map_err(to_fault)?;

@@ -28,8 +28,8 @@ use crate::config::{self, Config};
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);
-/// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each
-/// of its containers.
+/// The same with `--best-effort`. It is short because Kong serves nothing meanwhile, and a pod
+/// waits once for each of its containers.
 const BEST_EFFORT_WAIT: Duration = Duration::from_secs(5);
 /// The same with a fallback directory. Kong then has plugins without a member, so little is lost.
 const FALLBACK_WAIT: Duration = Duration::from_secs(3);

@@ -64,7 +64,8 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
 }
 
 /// kctl deletes neither what people wrote into a file, nor what the ingress controller made. This
-/// tells the user to delete such entities, if there are any.
+/// tells the user to delete such entities, if there are any. `is_complete` says whether `entities`
+/// lists all uses.
 fn describe_deletion_by_user(entities: &[EntityView], is_complete: bool) -> Option<String> {
     let files_to_edit = list_files_to_edit(entities, is_complete);
     let objects_to_delete = list_kubernetes_deletions(entities);

@@ -126,7 +126,7 @@ impl OperationView {
 
     /// The kind as people call it, which may be `downgrade`.
     pub fn verb(&self) -> &str {
-        name_change(&self.kind, &self.previous_version, &self.version)
+        choose_verb(&self.kind, &self.previous_version, &self.version)
     }
 
     pub fn has_ended(&self) -> bool {
@@ -150,14 +150,14 @@ impl RevisionView {
             .iter()
             .find(|other| other.revision + 1 == self.revision);
         match previous {
-            Some(previous) => name_change(&self.what, &previous.version, &self.version),
+            Some(previous) => choose_verb(&self.what, &previous.version, &self.version),
             None => &self.what,
         }
     }
 }
 
 /// The API calls every replacement of a release an upgrade, whatever its direction.
-fn name_change<'a>(kind: &'a str, from: &str, to: &str) -> &'a str {
+fn choose_verb<'a>(kind: &'a str, from: &str, to: &str) -> &'a str {
     let goes_back = version::compare(to, from) == Some(Ordering::Less);
     if goes_back && kind == OperationKind::Upgrade.as_str() {
         "downgrade"

@@ -113,6 +113,7 @@ impl Catalog {
         if let Some(rock) = self.rocks.get(&(name.to_owned(), version.clone())) {
             return Ok(rock.clone());
         }
+        // For a locked rock, the lock decides the version.
         if let Some((lock, locked)) = self.find_in_lock(name) {
             return self
                 .fetch_locked(name, &locked.clone(), &lock.label.clone())
@@ -127,7 +128,7 @@ impl Catalog {
         let wanted = Requirement::exactly(name, version.clone());
         let any_offer = |_: &Offer| true;
         let (offer, bytes) = self.servers.download(&wanted, any_offer).await?;
-        let first = offer.clone();
+        let first_offer = offer.clone();
         let rock = self.add(name, offer, &bytes)?;
         if !self.allows_native {
             return Ok(rock);
@@ -135,12 +136,13 @@ impl Catalog {
 
         let platform = format!("linux-{}", std::env::consts::ARCH);
         let is_for_other_processor =
-            first.file.arch.starts_with("linux-") && first.file.arch != platform;
+            first_offer.file.arch.starts_with("linux-") && first_offer.file.arch != platform;
         let wants_binary = rock.info.needs_build.is_some() || is_for_other_processor;
         if !wants_binary {
             return Ok(rock);
         }
-        let is_binary = |offer: &Offer| offer.server == first.server && offer.file.arch == platform;
+        let is_binary =
+            |offer: &Offer| offer.server == first_offer.server && offer.file.arch == platform;
         match self.servers.download(&wanted, is_binary).await {
             Ok((offer, bytes)) => self.add(name, offer, &bytes),
             // The server has no such binary, so the first download stays.

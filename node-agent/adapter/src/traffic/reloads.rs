@@ -32,7 +32,7 @@ pub(super) struct Reloads {
     sampled_at: Option<Timestamp>,
     /// From the previous sample to this one.
     interval: Option<Period>,
-    /// Counts the samples in a row, up to the latest.
+    /// How many of the latest samples in a row showed neither a reload nor a draining worker.
     samples_without_old_workers: u32,
     /// No line that is still in a buffer is older than this.
     buffers_since: Timestamp,
@@ -74,7 +74,7 @@ impl Reloads {
             self.samples_without_old_workers.saturating_add(1)
         };
         if self.are_old_buffers_read() {
-            // Only the present workers have buffers now, and they began with that reload.
+            // Only the present workers have buffers now, and they began with the latest reload.
             self.buffers_since = self.just_after_latest_reload();
         }
     }

@@ -33,7 +33,7 @@ const MAX_GAPS: usize = 16;
 const MANY_ROUTES: usize = 1_000;
 /// A sample with more entries than this waits in the backlog.
 const LARGE_SAMPLE: usize = MANY_ROUTES;
-/// With many routes, this pause lets only every second report rank them.
+/// After ranking many routes, the figures stay unchanged for this long, which skips one report.
 const MANY_ROUTES_PAUSE_MS: u64 = 900;
 
 #[derive(Debug, Default)]
@@ -219,6 +219,7 @@ impl RouteRecorder {
         for batch in answers {
             match batch.sent_at {
                 Some(sent_at) => self.record_delayed(batch, sent_at),
+                // Fresh answers are counted below, all at once.
                 None => self.note_request(self.now),
             }
         }
@@ -264,7 +265,8 @@ impl RouteRecorder {
         !self.watches.is_empty()
     }
 
-    /// Whether a change may be waiting for this node's next request.
+    /// Whether the leader may be waiting for this node's next request: a change is being watched,
+    /// and the node has had traffic lately.
     pub fn is_awaited(&self, now: Timestamp) -> bool {
         self.has_watches()
             && self

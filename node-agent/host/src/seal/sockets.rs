@@ -60,10 +60,10 @@ impl SocketFilter {
         Ok(Self { questions })
     }
 
-    /// Refuses sockets until the other end of `alive` closes. Calls `count` before each refusal.
-    pub fn refuse_until_closed(self, alive: &PipeReader, mut count: impl FnMut()) {
+    /// Refuses sockets until the other end of `alive` closes. Calls `on_attempt` before each one.
+    pub fn refuse_until_closed(self, alive: &PipeReader, mut on_attempt: impl FnMut()) {
         while self.wait_for_question(alive) {
-            self.refuse_next(&mut count);
+            self.refuse_next(&mut on_attempt);
         }
     }
 
@@ -92,7 +92,7 @@ impl SocketFilter {
 
     /// Receives one question, and answers it with `EACCES`. Either step fails only if the asking
     /// process was interrupted, and then needs no answer.
-    fn refuse_next(&self, count: impl FnOnce()) {
+    fn refuse_next(&self, on_attempt: impl FnOnce()) {
         let questions = self.questions.as_raw_fd();
         // SAFETY: The structure has only integers, and the kernel demands zeros.
         let mut question: libc::seccomp_notif = unsafe { std::mem::zeroed() };
@@ -101,7 +101,7 @@ impl SocketFilter {
         {
             return;
         }
-        count();
+        on_attempt();
         let answer = libc::seccomp_notif_resp {
             id: question.id,
             val: 0,

@@ -54,8 +54,8 @@ impl AdminApi {
         Ok(schemas)
     }
 
-    /// Loads the whole configuration, unless Kong already runs it. Returns the plugin entities that
-    /// Kong rejects, by id; then it keeps its present configuration.
+    /// Loads the whole configuration, unless Kong already runs it. An empty result means success.
+    /// Any other has the plugin entities that Kong rejects, by id, and Kong has loaded nothing.
     ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID` when Kong rejects something else in it. Otherwise as

@@ -106,6 +106,7 @@ pub fn check_servers(
     prepared: &KongEnv,
     wanted: &WantedPlugins,
 ) -> Result<(), Failure> {
+    // `as_conf` is `None` for the kong.yml of a very old Kong, which has no plugin servers.
     let (Some(in_file), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
         return Ok(());
     };

@@ -112,7 +112,7 @@ fn signal_master(prefix: &Path, signal: Signal) -> Result<(), String> {
     Ok(())
 }
 
-/// `kong quit`: lets requests finish for a while.
+/// `kong quit`: serves on for `--wait` seconds, and then gives open requests `--timeout` seconds.
 pub fn quit(args: &Args, output: &mut Output) -> Outcome {
     let prefix = loading::prefix(args)?;
     if let Some(wait) = args.wait

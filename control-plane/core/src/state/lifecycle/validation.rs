@@ -114,9 +114,9 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Whether the operation may re-create plugin configurations (*attach*), as the undo of a removal
-/// does. That must be the last step, re-create exactly what the newest removal of the plugin saved,
-/// and all nodes that are not leaving the group must have the plugin by then.
+/// Checks the *attach* step, with which the undo of a removal re-creates plugin configurations. If
+/// there is one, it must be the last step of an install or upgrade on the whole group. It must
+/// re-create exactly the configurations that were last saved by a removal of the plugin.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     let Some(attach_index) = operation
         .steps

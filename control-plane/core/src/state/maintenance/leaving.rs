@@ -249,8 +249,8 @@ pub(in crate::state) fn remove_from_open_steps(
         }
     }
     if was_in_current_step {
-        // In a removal, people could still configure the plugin through this node. So if the wave
-        // is complete without it, Kong must be scanned for such configurations again.
+        // This node may have been the last one that a step (*wave*) of a removal waited for. Kong
+        // is then scanned again, because people may have configured the plugin meanwhile.
         entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }

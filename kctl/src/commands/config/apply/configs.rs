@@ -90,7 +90,7 @@ pub(super) async fn write_planned_configs(
             Some(fingerprint)
         }
         Review::Outdated if applies_saved_plan(args) => {
-            // `outdated` completes this sentence.
+            // `outdated` appends "changed since the plan was made".
             let what_changed = "the plugins are installed, but their configurations in Kong";
             return Err(outdated(what_changed).into());
         }

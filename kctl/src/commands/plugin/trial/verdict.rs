@@ -85,12 +85,10 @@ pub fn check_answer(
     }
 }
 
-/// Whether `--accept rejections` covers this status. It does not override `--probe-status`.
+/// Whether `--accept 4xx` covers this status. It does not override `--probe-status`.
 fn is_accepted_rejection(request: &Request, status: u16, intended: IntendedEffects) -> bool {
-    if request.head.status.is_some() {
-        return false;
-    }
-    intended.rejections && (400..500).contains(&status)
+    let has_expected_status = request.head.status.is_some();
+    !has_expected_status && intended.rejections && (400..500).contains(&status)
 }
 
 fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
@@ -146,9 +144,10 @@ pub fn explain_start_error(error: StartError, release: &Staged<'_>) -> Fault {
 
 fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
     let plugin = release.plugin();
-    // The text before Kong's own message is advice for a node.
+    // Keep only Kong's own message. The text before it is advice for the operator of a node.
     let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
     let reason = escape(&release.with_source_paths(reason));
+    // Kong names a rejected configuration by its position, and the trial has only one.
     if let Some((_, fields)) = reason.split_once(phrases::IN_FIRST_PLUGIN) {
         let fields = fields.trim().trim_start_matches("in 'config': ");
         let message = format!("Kong rejects the configuration of {plugin}: {fields}");

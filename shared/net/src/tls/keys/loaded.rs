@@ -24,7 +24,7 @@ pub(super) struct LoadedKeys {
     pub client: ClientConfig,
     /// Absent without a certificate.
     pub server: Option<ServerConfig>,
-    /// Absent without trusted authorities.
+    /// Checks clients after the handshake. Absent without a certificate or trusted authorities.
     pub client_verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The validity period of the process's certificate.
     pub validity: Option<Validity>,

@@ -151,7 +151,8 @@ impl AdapterState {
         }
     }
 
-    /// The log of this master's latest reload, or of its start.
+    /// The error log since this master's latest reload. For a master that is not recorded yet, the
+    /// log since the agent changed kong.conf for its start.
     pub fn log_of(&self, tree: &ProcessTree) -> ErrorLog {
         if self.master == Some(tree.master) {
             ErrorLog::from_marks(&self.log).ignoring(self.replaced.clone())

@@ -115,10 +115,10 @@ pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) ->
 }
 
 /// All placements, according to the names and notes of slots. Does not check the files.
-pub fn list_placements(root: &Path) -> BTreeMap<PluginName, BTreeSet<Placement>> {
+pub fn list_placements(lua_dir: &Path) -> BTreeMap<PluginName, BTreeSet<Placement>> {
     let mut placements: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
     for method_name in Method::NAMES {
-        let method_dir = root.join(method_name);
+        let method_dir = lua_dir.join(method_name);
         for plugin_name in entry_names(&method_dir) {
             let Ok(plugin) = PluginName::parse(&plugin_name) else {
                 continue;

@@ -63,14 +63,14 @@ enum Phase {
         /// When to warn about a slow start; `None` after the warning.
         warn_at: Option<Instant>,
     },
-    /// This stop signal arrived before the master ran.
+    /// This stop signal arrived while no master ran.
     Cancelled(Signal),
     /// The master has started, but may have ended since.
     Started { last_seen: Instant },
 }
 
 impl Supervisor {
-    /// Starts Kong.
+    /// Starts Kong. The `agent` is started later, once Kong has a worker.
     ///
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.

@@ -117,6 +117,7 @@ impl PluginChanges {
         }
 
         changes.warn_of_operations();
+        // `request.prune` is `--prune`, which deletes configurations, and never plugins.
         if files.lists_plugins || files.request.prune {
             changes.decide_on_unlisted(files, args.prune_plugins);
         }
@@ -255,7 +256,8 @@ impl PluginChanges {
             return Ok(true);
         };
 
-        // A new version number alone is no reason for a rollout.
+        // The group has these files. If the entry names another version than the installed one, it
+        // must be that of the package. Then only warn: a new number is no reason for a rollout.
         if !has_version(entry, &current.version, current.origin.as_ref()) {
             check_version(entry, package)?;
             let warning = format!(

@@ -59,8 +59,8 @@ impl Kong {
     /// Fits the configurations (*entities*) with which a temporary Kong will test the wanted
     /// release. `configs` holds only copies; Kong's own entities do not change.
     ///
-    /// A rollback may drop any value, and other changes only default values. An entity that would
-    /// lose more stays unchanged, so that the test rejects it.
+    /// A change may drop only default values, unless it is a rollback or its operation allows more
+    /// (`may_drop_values`). An entity that would lose more stays unchanged, so the test rejects it.
     pub(super) fn fit_entities(
         &self,
         plugin: &PluginName,
@@ -73,6 +73,7 @@ impl Kong {
         let Some(new_schema) = schema_in(wanted) else {
             return;
         };
+        // Unlike `running_plugins`, this takes the last proof even if the workers have changed.
         let running_schema = self
             .state_file
             .snapshot()

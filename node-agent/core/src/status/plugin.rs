@@ -195,6 +195,7 @@ impl PluginReport<'_> {
         let observed = self.observed;
         let release = observed.proven.listed.get(self.plugin)?;
         let kong_reports_plugins = self.is_kong_running() && observed.kong.loaded.is_some();
+        // During an incomplete removal, the release counts as loaded even if Kong does not list it.
         let is_missing_in_kong = kong_reports_plugins && !self.may_be_loaded();
         // `observed.proven` also lists arranged releases, which Kong has not run yet.
         let is_only_arranged =

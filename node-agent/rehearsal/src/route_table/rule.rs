@@ -7,7 +7,7 @@
 use crate::matching::condition::{Case, Condition, Match, Test};
 use crate::matching::draft::Field;
 
-/// Nested alternatives multiply. Beyond this number, a part of the condition counts as unknown.
+/// Nested alternatives multiply. Beyond this number, a part of the condition becomes hidden.
 const MAX_RULES: usize = 1_024;
 const USUAL_METHODS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
 

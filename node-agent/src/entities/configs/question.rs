@@ -1,5 +1,5 @@
 //! Answers the leader's *questions*: requests to compare plugin configurations with Kong's, such as
-//! the preview of a change. This needs no lease and changes nothing.
+//! the preview of a change. An answer changes nothing in Kong.
 //!
 //! A question is *blind* if its caller may not see secrets. Its answer must not reveal whether a
 //! guessed value equals a secret.
@@ -218,6 +218,7 @@ impl KongChecks {
         let unchecked_entries = find_entries_to_leave_unchecked(question);
         Self {
             needs_file_check: should_check_declarative_file(question, forecast, &unchecked_entries),
+            // Another node may have validated the same request already.
             needs_validation: !question.is_validated,
             unchecked_entries,
         }

@@ -32,7 +32,7 @@ use crate::state::operation::Operation;
 
 /// Complete scans in sequence that must find nothing.
 const EMPTY_SCANS: u64 = 2;
-/// How often further entities may be recorded, over all detach steps, before the removal stops.
+/// Another tool may keep re-creating the entities. After so many further recordings, kctl waits.
 const MAX_RERECORDED: u32 = 9;
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans
@@ -147,7 +147,8 @@ fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -
     round
         .state
         .staying_nodes_of(&round.operation.group)
-        // Only a Kong without a database has a declarative configuration.
+        // Skip nodes with a database. For the others, only the report tells where their
+        // configuration comes from.
         .filter(|(node, record)| record.facts.datastore.is_empty() && *node != applier)
         .map(|(node, _)| node)
         .filter(|node| {

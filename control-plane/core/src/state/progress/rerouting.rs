@@ -60,7 +60,7 @@ pub(in crate::state) fn reroute(
         .ok_or_else(|| superseded(id, "it is gone"))?;
     let first_new_step = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
-        // Include nodes that joined after the steps were computed.
+        // A removal must also reach the nodes that joined after its steps were computed.
         for node in &group_nodes {
             step_nodes::add_joining_node(operation, &state.nodes, node);
         }
@@ -113,6 +113,7 @@ fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<
             RollbackCause::Failure
         });
     }
+    // The harm needs no test here: the caller asks only if the leader has proposed a rollback.
     let is_watched_removal = operation.kind == OperationKind::Remove
         && operation.policy.is_watched()
         && operation.phase == Phase::Progressing;

@@ -59,7 +59,7 @@ pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Op
 pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
     let path = data_dir.join("admin-token");
     loop {
-        // An empty file asks the leader for a new token.
+        // If the file is missing, create an empty one. The leader answers by writing a token there.
         let _fails_if_it_exists = File::create_new(&path);
         let text = fs::read_to_string(&path).unwrap_or_default();
         if let Ok(token) = text.parse::<Token>() {

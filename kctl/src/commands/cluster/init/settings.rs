@@ -62,8 +62,8 @@ fn find_difference(
         || port.is_some_and(|port| Some(port) != port_of(&url));
 
     let is_configured_to_join = config.join.is_some();
-    // A first member that has run already starts no new cluster. For it, a join token is fine if it
-    // is from the same cluster, which the caller checks later.
+    // A member without `join` starts a cluster, but only on its first run. After that, a join token
+    // is fine if it is from the same cluster, which the caller checks later.
     let would_start_cluster = !is_configured_to_join && !identity::has_store(config);
 
     let difference = if has_other_address {

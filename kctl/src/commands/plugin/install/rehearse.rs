@@ -245,7 +245,8 @@ fn explain_skip(plan: Option<&OperationView>) -> Option<String> {
     if plan.rehearsal.is_none() {
         return skip_because("it is no upgrade. To run it alone: kctl plugin try PATH");
     }
-    // A rehearsal that has not run has a summary only if the leader would skip it.
+    // Nothing has run yet. So the summary is `None` for a rehearsal that is due, and reads "Not
+    // rehearsed, because …" for one that the leader would skip.
     summarize(plan)
 }
 

@@ -79,6 +79,7 @@ impl Kong {
         check_nginx_lines(wanted, &conf.conf)?;
 
         let prepared = self.read_prepared()?;
+        // `NOT_ARMED` means that kong.conf is right, but the prepared configuration is not.
         if let Some(setting) = wanted.nginx().difference(&prepared.conf.nginx()).next() {
             return Err(Failure::new(
                 Code::NOT_ARMED,
@@ -108,8 +109,8 @@ impl Kong {
         for (plugin, release) in &wanted.listed {
             let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {
                 Some(loaded) => loaded != release.digest,
-                // There is no proof, and this install method puts every release into the same
-                // directory. Only the time of the files can tell.
+                // No proof names the loaded release, and this install method puts every release
+                // into the same directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
                     resolve::plugin_changed_at(&path, &self.working_dir(), plugin)
                         .is_some_and(|changed_at| has_worker_older_than(tree, changed_at))

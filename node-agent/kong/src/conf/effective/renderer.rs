@@ -88,6 +88,7 @@ impl Renderer<'_> {
         let mut differences = prepared.differences(real_prefix, &rendered, &scratch_prefix);
         differences.retain(|key| !self.managed_keys.contains(key));
         if self.has_lua_path_from_variable(prepared, &rendered, &scratch_prefix) {
+            // This is no key of kong.conf. It only names the difference in the user's error.
             differences.insert("LUA_PATH (environment)".into());
         }
 

@@ -51,7 +51,7 @@ pub struct Ephemeral {
     pub forget_after_ms: u64,
     /// Since when operations go on without it.
     pub silent_since: Option<Timestamp>,
-    /// It is silent, and probably has no running Kong.
+    /// Stronger than silent: not only its agent has gone, but probably its Kong too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_absent: bool,
 }
@@ -147,7 +147,7 @@ pub struct NodeFacts {
     pub has_admin_api: bool,
     /// Hash over the datastore's address; empty without a datastore.
     pub datastore: String,
-    /// For how long Kong's workers may still use an entity after its deletion.
+    /// For how long a read replica of the database may still show a deleted entity; 0 without one.
     pub propagation_ms: u64,
 }
 

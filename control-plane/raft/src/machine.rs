@@ -206,7 +206,7 @@ impl StateMachine {
 
     /// The last entry in the state. At a start, that is the last entry of the snapshot.
     pub(super) fn last_applied(&self) -> Option<LogId> {
-        self.with_machine(|machine| machine.last_applied)
+        self.with_applied_state(|machine| machine.last_applied)
     }
 
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
@@ -256,7 +256,8 @@ impl StateMachine {
         self.agent_updates.subscribe()
     }
 
-    fn with_machine<R>(&self, edit: impl FnOnce(&mut AppliedState) -> R) -> R {
+    /// Runs `edit` under the write lock.
+    fn with_applied_state<R>(&self, edit: impl FnOnce(&mut AppliedState) -> R) -> R {
         edit(&mut self.machine.write().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -275,7 +276,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.with_machine(|machine| (machine.last_applied, machine.membership.clone())))
+        Ok(self.with_applied_state(|machine| (machine.last_applied, machine.membership.clone())))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -285,14 +286,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let index = entry.log_id.index;
-            let applied = self.with_machine(|machine| machine.apply_entry(entry))?;
+            let applied = self.with_applied_state(|machine| machine.apply_entry(entry))?;
 
             if let Some(responder) = responder {
                 responder.send(applied.outcomes);
             }
             self.applied_index.send_replace(index);
             if applied.concerns_agents {
-                let latest = self.with_machine(|machine| {
+                let latest = self.with_applied_state(|machine| {
                     AgentUpdates::new(index, &machine.state, &machine.membership)
                 });
                 self.agent_updates
@@ -313,7 +314,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let state = ClusterState::decoded(&snapshot)?;
         self.save_snapshot(meta, &snapshot)?;
-        self.with_machine(|machine| {
+        self.with_applied_state(|machine| {
             *machine = AppliedState {
                 state,
                 last_applied: meta.last_log_id,
@@ -323,7 +324,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied_index.send_replace(index);
         let latest = self
-            .with_machine(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
+            .with_applied_state(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
         self.agent_updates.send_replace(latest);
         Ok(())
     }

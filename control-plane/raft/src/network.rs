@@ -170,8 +170,8 @@ impl Peer {
         self.ask(MessageKind::Roster, stores).await
     }
 
-    /// Asks the leader for its read index. An older leader does not know the question: index 0 then
-    /// lets this member answer from what it has, as older followers do.
+    /// Asks the leader for its read index. If the leader is too old to know that message, returns
+    /// 0, so that this member serves the read from its own state without waiting.
     pub(super) async fn read_index(&self) -> ReadIndex {
         Ok(self.ask(MessageKind::ReadIndex, &()).await?.unwrap_or(0))
     }

@@ -59,7 +59,7 @@ pub struct MemberIdentity {
     pub levels: Levels,
 }
 
-/// The certificates that the member can use at once.
+/// Loads the configured certificates, or else the saved ones. A new member gets empty material.
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.

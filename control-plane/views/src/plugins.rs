@@ -28,10 +28,10 @@ impl ViewSources<'_> {
     pub fn plugin(&self, group: &GroupName, name: &PluginName, plugin: &Plugin) -> v1::PluginView {
         let operation = self.state.running_change(plugin);
         // During the first install, show the release that is coming.
-        let installed = plugin
+        let shown_install = plugin
             .installed()
             .or(operation.map(Operation::subject_release));
-        let digest = installed.map(|installed| installed.release);
+        let digest = shown_install.map(|install| install.release);
         let release = digest.and_then(|digest| self.state.releases.get(&digest));
 
         let targets = self.list_target_nodes(group, plugin);
@@ -57,13 +57,13 @@ impl ViewSources<'_> {
                 .unwrap_or_default(),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
             references,
-            method: installed
-                .map(|installed| installed.method.name().into())
+            method: shown_install
+                .map(|install| install.method.name().into())
                 .unwrap_or_default(),
-            place: installed
-                .map(|installed| installed.method.directory().into())
+            place: shown_install
+                .map(|install| install.method.directory().into())
                 .unwrap_or_default(),
-            set_nginx: installed.is_some_and(|installed| installed.set_nginx),
+            set_nginx: shown_install.is_some_and(|install| install.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
             target_nodes: match &plugin.target {
                 Target::AllNodes => Vec::new(),

@@ -66,7 +66,7 @@ const SUCCESSOR_DIGEST_DIGITS: usize = 8;
 /// that is reading that output takes ten seconds longer to exit after a reload.
 pub(crate) const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
-/// The user of Kong's workers.
+/// The user that a server runs as, which is normally that of Kong's workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub id: u32,

@@ -84,7 +84,8 @@ impl Method {
         matches!(self, Self::Path { .. }) || self.shared_tree().is_some()
     }
 
-    /// Parses the fields of a message; an empty name is the default method.
+    /// Parses the fields of a message. An empty `name` is the default method. `place` is the tree
+    /// or directory, or empty.
     ///
     /// # Errors
     /// `METHOD_UNKNOWN`, `METHOD_INVALID`.

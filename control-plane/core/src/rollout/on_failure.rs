@@ -62,7 +62,8 @@ fn choose_failure_to_report(step: &Step) -> Option<(&NodeId, &Failure)> {
         })
 }
 
-/// Stops the operation for a failure of `failed_node`, or of no single node.
+/// Stops the operation for a failure of `failed_node`, or of no single node. The caller has ruled
+/// out going on, so `OnFailure::Continue` counts as a rollback here.
 pub(super) fn pause_or_roll_back(
     round: &PlanningRound<'_>,
     reaction: OnFailure,

@@ -88,8 +88,8 @@ fn print_effect(
     })
 }
 
-/// Sends the intervention and follows the operation. An abort succeeds when everything is as it
-/// was before the operation.
+/// Sends the intervention and follows the operation. An abort succeeds if the operation ends as
+/// `Aborted`, and no configuration was lost.
 pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
     let step_in = build_request(&args.intervention)?;
     let client = &ctx.client;

@@ -45,8 +45,8 @@ impl Kong {
 
         let running = self.running_plugins();
         let mut plugin_lists = vec![wanted];
-        // Except in a rollback, a value may be dropped only if it is the running release's default.
-        // So that release's schema is needed too.
+        // Without `may_drop_values`, a value may be dropped only if it is the running release's
+        // default. So that release's schema is needed too.
         if checks.values().any(|check| !check.may_drop_values) {
             plugin_lists.push(&running);
         }

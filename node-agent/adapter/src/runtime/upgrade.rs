@@ -61,7 +61,8 @@ fn without_lua_roots(failure: Failure) -> Failure {
     }
 }
 
-/// Shortens a word that is the path of a plugin's file, and keeps a quote before it:
+/// Shortens a word that is the path of a plugin's file, and keeps a quote before it. `gen/N` is a
+/// directory through which Kong loads kctl's plugins.
 ///
 /// ```text
 /// '/opt/lua/kong/plugins/a/handler.lua'  ->  'kong/plugins/a/handler.lua'
@@ -87,7 +88,8 @@ fn find_oldest_worker(tree: &ProcessTree) -> Option<ProcessId> {
 
 impl Kong {
     /// Compares the running Kong with the one on the disk, and adds the warning of the last test to
-    /// `observation`. `may_infer_version`: Kong runs, but has no API that tells its version.
+    /// `observation`. `may_infer_version` is set if Kong runs without an API that tells its
+    /// version. `observation` then gets the inferred version, or else the one on the disk.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
@@ -157,7 +159,7 @@ impl Kong {
                 VERSION_PAUSE
             };
             if version_asked_at.elapsed() > version_pause {
-                // The next observation reports a failure.
+                // If this fails, the next observation reports it.
                 let _failed = self.redetect_version().await;
                 version_asked_at = Instant::now();
             }

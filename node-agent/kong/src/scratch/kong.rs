@@ -90,8 +90,8 @@ impl<'a> ScratchKong<'a> {
         if dialect.can_inject_directives() {
             return false;
         }
-        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which only the
-        // versions with this reload method have.
+        // For an older Kong, the rewrite adds that check. But the rewrite needs `kong prepare`. Of
+        // these old versions, only those with `ReloadMethod::Reload` have that command.
         dialect.reload_method == ReloadMethod::Reload
     }
 

@@ -48,6 +48,7 @@ impl Packages {
             };
             for extra in self.extras(plugin, &placement) {
                 let content = self.extra_digest(plugin, &placement, &extra);
+                // An extra conflicts with a different copy of it, or with a plugin's own directory.
                 let conflicting_plugin = match providers.get(&extra) {
                     Some(first) if first.content != content => Some(first.plugin),
                     _ => find_enclosing_plugin(wanted, &extra),

@@ -123,12 +123,12 @@ impl ConfigSet {
             .is_some_and(|id| self.adopted.contains_key(id) && !self.created.contains(id))
     }
 
-    /// Builds the edit that writes this set into a declarative file. It removes the entries of the
-    /// plugins in `except`. If `is_usable` rejects an entry's id, the file's version of it stays.
+    /// Builds the edit that writes this set into a declarative file. It takes out the entries of
+    /// `removed_plugins`. If `is_usable` rejects an entry's id, the file's version of it stays.
     pub fn build_edit(
         &self,
         kong: &KongSnapshot,
-        except: &BTreeSet<String>,
+        removed_plugins: &BTreeSet<String>,
         is_usable: impl Fn(&str) -> bool,
     ) -> Edit {
         let index = Index::new(&kong.objects);
@@ -140,7 +140,7 @@ impl ConfigSet {
         };
         for entry in &self.entries {
             let Some(id) = &entry.id else { continue };
-            if except.contains(&entry.name) {
+            if removed_plugins.contains(&entry.name) {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
             } else if is_usable(id) {
                 edit.put.push(Entry {

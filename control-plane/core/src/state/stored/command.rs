@@ -94,8 +94,8 @@ pub enum Command {
         step: usize,
         nodes: Vec<NodeId>,
     },
-    /// Chooses the node that compares the former and the new release in temporary Kongs. It does so
-    /// in the step that tests the release, which it repeats if it has passed it already.
+    /// Chooses the node that compares the former and the new release in temporary Kongs. That is
+    /// part of the step that tests the release, so a node that has passed the step repeats it.
     AssignRehearsal {
         operation: OperationId,
         step: usize,
@@ -127,8 +127,8 @@ pub enum Command {
         /// The part of `summary` that says what was checked on traffic. From feature level 5.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checked: Option<String>,
-        /// The applier's grant whose scan found no reference to the plugin, if the barrier needs a
-        /// scan. `None` in older logs.
+        /// The grant under which the applier scanned Kong and found no entity of the plugin. If the
+        /// barrier needs a newer scan, the command is rejected. `None` skips that check.
         #[serde(default)]
         scanned: Option<Grant>,
     },

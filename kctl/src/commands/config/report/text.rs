@@ -90,7 +90,8 @@ impl DiffOutput {
         let configs = self.count_config_changes().join(", ");
         let unchanged = format!("{} as in Kong", self.unchanged);
         // If other steps of the command report on plugins, say what these counts are about.
-        let title = if self.is_one_step {
+        let is_one_of_several_steps = self.is_one_step;
+        let title = if is_one_of_several_steps {
             "Configurations: "
         } else {
             ""

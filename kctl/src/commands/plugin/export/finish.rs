@@ -58,8 +58,8 @@ pub(super) async fn test_and_write(
     ensure_no_needed_plugin_is_dropped(target, &tree)?;
     announce_lost_files(target, &tree, releases);
     announce_extended_settings(target, &settings);
-    // A machine with a Kong is taken to be the image. Only then must the plugins' compiled
-    // libraries fit this machine.
+    // If this machine has a Kong, kctl assumes that it runs inside the image. Only then must the
+    // plugins' compiled libraries fit this machine.
     if kong.is_some() {
         check::ensure_libraries_fit(releases)?;
     }

@@ -143,6 +143,7 @@ fn advise_listing(facts: &Facts, finding: Finding, name: &str) -> Finding {
     }
 }
 
+/// Reports why Kong rejects the declarative file: for an unlisted plugin, or for another reason.
 pub(super) fn check_declarative_config(facts: &Facts) -> Option<Finding> {
     let failure = facts.declarative_error.as_ref()?;
     if let Some(name) = find_plugin_name(&failure.message)

@@ -49,7 +49,8 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
     START_TIME.saturating_sub(Duration::from_millis(age_ms))
 }
 
-/// The servers of a running Kong that accept no connection, or that exited in the last minute.
+/// The servers of a running Kong that accept no connection. A user's server also counts if it
+/// exited in the last minute.
 pub async fn find_outages(
     prepared: &KongEnv,
     tree: &ProcessTree,

@@ -323,8 +323,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied_index.send_replace(index);
-        let latest = self
-            .with_applied_state(|machine| AgentUpdates::new(index, &machine.state, &machine.membership));
+        let latest = self.with_applied_state(|machine| {
+            AgentUpdates::new(index, &machine.state, &machine.membership)
+        });
         self.agent_updates.send_replace(latest);
         Ok(())
     }

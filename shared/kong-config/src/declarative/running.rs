@@ -338,7 +338,8 @@ fn is_equivalent(written: &Value, loaded: &Value) -> bool {
         (Value::Object(reference), Value::String(_)) => reference.get("id") == Some(loaded),
         // Kong's export leaves some quotes out.
         (Value::String(text), Value::Number(_) | Value::Bool(_) | Value::Null) => {
-            is_equivalent(&parse_unquoted(text), loaded)
+            let unquoted = parse_unquoted(text);
+            !unquoted.is_string() && is_equivalent(&unquoted, loaded)
         }
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
         _ => written == loaded || (is_empty(written) && is_empty(loaded)),
@@ -349,4 +350,19 @@ fn is_empty(value: &Value) -> bool {
     value.is_null()
         || value.as_array().is_some_and(Vec::is_empty)
         || value.as_object().is_some_and(Map::is_empty)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn text_equals_another_scalar_only_if_it_spells_it() {
+        for loaded in [json!(null), json!(5), json!(true)] {
+            assert!(is_equivalent(&json!(loaded.to_string()), &loaded));
+            assert!(!is_equivalent(&json!("/orders"), &loaded));
+        }
+    }
 }

@@ -81,10 +81,13 @@ fn opens_scalar(line: &str) -> bool {
 pub fn without_comment(line: &str) -> &str {
     let mut quote: Option<char> = None;
     let mut previous = ' ';
-    for (i, c) in line.char_indices() {
+    let mut chars = line.char_indices();
+    while let Some((i, c)) = chars.next() {
         match quote {
-            // An escaped quote does not end the string.
-            Some('"') if previous == '\\' => {}
+            // Skip the escaped character: it may be a quote, or another backslash.
+            Some('"') if c == '\\' => {
+                chars.next();
+            }
             Some(open) if c == open => quote = None,
             Some(_) => {}
             None if c == '#' && previous.is_ascii_whitespace() => return &line[..i],
@@ -151,4 +154,15 @@ pub fn check(text: &str) -> Result<(), Failure> {
         has_content |= !code.trim().is_empty();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quote_that_is_not_escaped_ends_a_string() {
+        assert_eq!(without_comment(r#"a: "b\\" # c"#), r#"a: "b\\" "#);
+        assert_eq!(without_comment(r#"a: "b\" # c""#), r#"a: "b\" # c""#);
+    }
 }

@@ -137,11 +137,6 @@ impl SledDisk {
             .write(true)
             .open(path.join("db"))
             .map_err(to_fault)?;
-        db.flush().map_err(|e| corrupt(path, e))?;
-        file.sync_data().map_err(to_fault)?;
-        File::open(path)
-            .and_then(|d| d.sync_all())
-            .map_err(to_fault)?;
         let disk = Self {
             db,
             file,
@@ -151,6 +146,11 @@ impl SledDisk {
             _lock: lock,
         };
         disk.sync_blobs().map_err(to_fault)?;
+        disk.db.flush().map_err(|e| corrupt(path, e))?;
+        disk.file.sync_data().map_err(to_fault)?;
+        File::open(path)
+            .and_then(|d| d.sync_all())
+            .map_err(to_fault)?;
         Ok(disk)
     }
 

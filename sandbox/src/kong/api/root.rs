@@ -47,7 +47,7 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     });
     if since(0, 6, 0) {
         body["timers"] = json!({"pending": 1, "running": 641});
-        body["configuration"] = host.conf.to_json();
+        body["configuration"] = host.conf_json.clone();
     }
     if since(0, 11, 0) {
         body["node_id"] = json!(host.node_id);

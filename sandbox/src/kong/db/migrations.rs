@@ -3,14 +3,15 @@
 //! A migration is *new* until `kong migrations up` runs it. If it has a second part, the teardown,
 //! it is then *pending* until `kong migrations finish`. After that it is *executed*.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
 use mlua::{Lua, Table};
 
 use super::{Data, Store};
-use crate::kong::conf::Conf;
+use crate::kong::conf::{Conf, bundled};
 use crate::kong::lua::paths;
 use crate::kong::raw;
 
@@ -39,11 +40,14 @@ impl State {
     pub fn of(conf: &Conf, store: &Store) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let path = paths::command_line(conf).path;
-        let lua = raw::lua();
+        let lua = LazyCell::new(raw::lua);
         let mut state = Self::default();
+        // The stand-in's bundled plugins have no migrations.
+        let bundled: BTreeSet<&str> = bundled().collect();
         let plugins = conf
             .loaded_plugins()
             .into_iter()
+            .filter(|name| !bundled.contains(name.as_str()))
             .map(|name| (format!("kong.plugins.{name}.migrations"), name));
         for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
             let Some(list) = find_module(&path, &namespace) else {

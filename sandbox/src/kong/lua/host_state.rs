@@ -25,6 +25,8 @@ pub enum Phase {
 pub struct Host {
     /// The node's configuration.
     pub conf: Conf,
+    /// The same, as `GET /` shows it.
+    pub conf_json: serde_json::Value,
     /// The node's datastore.
     pub store: Store,
     /// Id of the node, constant over reloads.
@@ -53,6 +55,7 @@ impl Host {
     pub fn new(conf: Conf, node_id: String, phase: Phase, parse_file: Option<PathBuf>) -> Self {
         let store = Store::new(&conf);
         Self {
+            conf_json: conf.to_json(),
             conf,
             store,
             node_id,

@@ -43,7 +43,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
 
 fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
     let conf = json!({
-        "kong": host.conf.to_json(),
+        "kong": host.conf_json,
         "database": host.conf.text("database"),
         "loaded_plugins": host.conf.loaded_plugins(),
         "strategy": host.conf.text("database"),

@@ -43,8 +43,6 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     module.define("readable_by_workers", |_, _, path: String| {
         Ok(is_readable_by_workers(Path::new(&path)))
     })?;
-    // The Lua code reports each file that it loads. The stand-in has no use for that.
-    module.define("loaded_file", |_, _, _: String| Ok(()))?;
     module.define("request_tail", |_, _, request: Table| {
         Ok(request_log_context(&request))
     })

@@ -4,6 +4,8 @@ local host, load_source, options = ...
 
 -- Most processes end before they have much garbage, and the default pause of 200 spends a third of their time on it.
 collectgarbage("setpause", 400)
+-- Nor do they live long enough to gain from compiled code. Only a loop that is really busy gets it.
+jit.opt.start("hotloop=5000")
 
 local function user_path() return options.user_path end
 
@@ -35,6 +37,7 @@ package.preload["kong"] = function(name)
 end
 
 local modules = load_source("modules")(host, user_path, bundled, load_source("provided")())
+package.loaded["kong.standin.modules"] = modules
 for name, loader in pairs(load_source("builtin")(host, modules)) do modules.builtin[name] = loader end
 local constants = modules.builtin["kong.constants"]
 modules.builtin["kong.constants"] = function() return rawset(constants(), "BUNDLED_PLUGINS", bundled) end

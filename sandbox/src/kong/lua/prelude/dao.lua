@@ -10,11 +10,16 @@ local M = {}
 -- The schemas of the loaded plugins by name.
 local plugins = {}
 
+-- Most processes use few of the schemas, so each is prepared at its first use.
 function M.load(schemas)
-  for name, schema in pairs(schemas) do
-    plugins[name] = records.copy(schema)
-    records.require_records(plugins[name].fields)
+  local function prepare(_, name)
+    if schemas[name] == nil then return nil end
+    local schema = records.copy(schemas[name])
+    records.require_records(schema.fields)
+    plugins[name] = schema
+    return schema
   end
+  plugins = setmetatable({}, { __index = prepare })
 end
 
 -- A schema in the form of the Admin API, or nil. `kind` is "plugins", "entities", or "configs" for a plugin's

@@ -4,6 +4,7 @@ local plugin_loader = require "kong.db.schema.plugin_loader"
 local schema_of = require "kong.standin.schema"
 local version_of = require("kong.standin.version").clean
 local host = require "kong.standin.host"
+local modules = require "kong.standin.modules"
 local words = require "kong.standin.ages"
 
 local M = {}
@@ -43,8 +44,9 @@ local function is_list(value)
   return count == #value
 end
 
---@230
+--@229
 local function load_daos(self, plugin)
+  if modules.is_imitated(plugin) then return true end
   local ok, daos = load_module_if_exists("kong.plugins." .. plugin .. ".daos")
   if not ok then
     return true

@@ -41,6 +41,12 @@ function proxy_mt.__le() return true end
 
 M.proxy, M.provided = proxy, provided
 
+local imitated = {}
+
+-- Whether this is a bundled plugin that the prelude imitates. Those have only a handler and a schema, and a failed
+-- search for another module tries dozens of files.
+function M.is_imitated(plugin) return imitated["kong.plugins." .. plugin .. ".handler"] == true end
+
 -- Built-in modules by name; each entry is a function that returns the module.
 M.builtin = {}
 
@@ -53,11 +59,13 @@ function M.searcher(name)
     if not chunk then
       error("error loading module '" .. name .. "' from file '" .. file .. "':\n\t" .. err, 0)
     end
-    host.loaded_file(file)
     return chunk
   end
   local builtin = M.builtin[name]
-  if builtin then return builtin end
+  if builtin then
+    imitated[name] = true
+    return builtin
+  end
   local third, rest = name:match("^kong%.plugins%.([^%.]+)%.(.+)$")
   if third and rest ~= "handler" and rest ~= "schema" then
     if rest == "daos" or rest == "api" or rest == "migrations" or rest == "migrations.init" or rest == "status_api" then

@@ -3,6 +3,7 @@ local host = require "kong.standin.host"
 local request = require "kong.standin.request"
 local dao = require "kong.standin.dao"
 local db = require "kong.standin.db"
+local modules = require "kong.standin.modules"
 local pdk = require "kong.standin.pdk"
 local version_of = require("kong.standin.version").clean
 
@@ -353,7 +354,8 @@ function M.load_api()
   local load_module_if_exists = require("kong.tools.module").load_module_if_exists
   local routes = {}
   for _, name in ipairs(state.names) do
-    local ok, api = load_module_if_exists("kong.plugins." .. name .. ".api")
+    local ok, api
+    if not modules.is_imitated(name) then ok, api = load_module_if_exists("kong.plugins." .. name .. ".api") end
     if ok and type(api) == "table" then
       for path, methods in pairs(api) do routes[path] = methods end
     else

@@ -24,7 +24,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::regular_file::read_all;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+
+use crate::regular_file::{read_all, reopen_regular};
 use crate::rights::Rights;
 pub use place::{Exposure, Place};
 
@@ -33,6 +36,17 @@ pub use place::{Exposure, Place};
 /// # Errors
 /// As [`Place::resolve`], [`Place::open`] and [`Place::check_readable`].
 pub fn open(path: &Path) -> io::Result<File> {
+    // Most paths have no link, and so nothing to check. The kernel confirms that in one call.
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    match openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
+        Ok(handle) => reopen_regular(&handle.into()),
+        Err(Errno::NOENT) => Err(Errno::NOENT.into()),
+        // There is a link, or the kernel lacks `openat2`. Any other error occurs again.
+        Err(_) => open_through_links(path),
+    }
+}
+
+fn open_through_links(path: &Path) -> io::Result<File> {
     let place = Place::resolve(path)?;
     let file = place.open()?;
     // A user who owns a link on the way chose its target, and so must be allowed to read it.

@@ -15,8 +15,13 @@ pub(crate) fn open_regular(path: &Path, flags: OFlags) -> io::Result<File> {
         flags | OFlags::PATH | OFlags::CLOEXEC,
         Mode::empty(),
     )?);
+    reopen_regular(&handle)
+}
+
+/// Opens the file of an `O_PATH` handle for reading if it is a regular file.
+pub(crate) fn reopen_regular(handle: &File) -> io::Result<File> {
     match handle.metadata()? {
-        metadata if metadata.is_file() => File::open(path_of(&handle)),
+        metadata if metadata.is_file() => File::open(path_of(handle)),
         metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidInput,

@@ -15,6 +15,7 @@ pub mod stale_sockets;
 pub mod start_command;
 pub mod start_environment;
 pub mod supervised;
+mod title;
 pub mod unit;
 pub mod working_directory;
 
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::clock::{boot_id, ticks_now, ticks_of, ticks_per_second, time_of};
 pub use self::environ::{parent_environment, start_variables, utf8_variables};
+use self::title::{find_by_title, title};
 
 const MASTER_TITLE: &str = "nginx: master process";
 const WORKER_TITLE: &str = "nginx: worker process";
@@ -220,10 +222,6 @@ fn all_processes() -> impl Iterator<Item = Process> {
         .filter_map(Result::ok)
 }
 
-fn title(process: &Process) -> String {
-    process.cmdline().unwrap_or_default().join(" ")
-}
-
 /// The pid file of a prefix and the number in it.
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     // Before Kong 0.9, the file is directly in the prefix.
@@ -245,7 +243,7 @@ fn find_master(prefix: &Path) -> Option<(Process, Rights)> {
     // running Kong for a stopped one would let the agent delete files that it uses.
     from_pid_file
         .and_then(verify)
-        .or_else(|| all_processes().find_map(verify))
+        .or_else(|| find_by_title(MASTER_TITLE).find_map(verify))
 }
 
 /// Working directory of the running master of `prefix`.
@@ -257,7 +255,7 @@ pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
 /// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has
 /// rendered.
 pub fn prefixes() -> BTreeSet<PathBuf> {
-    all_processes()
+    find_by_title(MASTER_TITLE)
         .filter_map(|process| {
             let prefix = prefix_in(&title(&process))?;
             let is_kong =
@@ -298,7 +296,15 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
 /// never match: a master whose prefix was deleted does not belong to a prefix that is yet to be
 /// created.
 pub fn is_same_path(a: &Path, b: &Path) -> bool {
-    a == b || fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
+    if a == b {
+        return true;
+    }
+    // Inodes tell most paths apart, with far fewer system calls than `canonicalize` makes.
+    let is_same_inode = match (fs::metadata(a), fs::metadata(b)) {
+        (Ok(a), Ok(b)) => guarded::is_same_file(&a, &b),
+        _ => false,
+    };
+    is_same_inode && fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
 }
 
 fn children(master: &Process) -> Vec<Process> {
@@ -372,16 +378,13 @@ pub fn orphans(prefix: &Path) -> Vec<i32> {
     let Ok(prefix) = fs::canonicalize(prefix) else {
         return Vec::new();
     };
-    all_processes()
-        .filter(|process| is_orphaned_worker(process) && uses_directory(process, &prefix))
+    find_by_title(WORKER_TITLE)
+        .filter(|process| has_lost_master(process) && uses_directory(process, &prefix))
         .map(|process| process.pid())
         .collect()
 }
 
-fn is_orphaned_worker(process: &Process) -> bool {
-    if !title(process).starts_with(WORKER_TITLE) {
-        return false;
-    }
+fn has_lost_master(process: &Process) -> bool {
     let Ok(stat) = process.stat() else {
         return false;
     };

@@ -3,6 +3,7 @@
 //! protox compiles the protobuf files, so the build needs no protoc.
 
 mod codes;
+mod native_async;
 
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -53,6 +54,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("methods.rs"), format!("{methods:?}"))?;
 
     configure_generator().compile_fds(descriptors)?;
+    for generated in ["kctl.v1.rs", "kctl.agent.v1.rs", "kctl.raft.v1.rs"] {
+        native_async::rewrite_file(&out.join(generated))?;
+    }
 
     fs::write(out.join("codes.rs"), codes::generate()?)?;
     Ok(())

@@ -167,7 +167,6 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-#[tonic::async_trait]
 impl RaftService for RaftRpc {
     async fn call(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let request = request.into_inner();

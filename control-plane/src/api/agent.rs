@@ -52,7 +52,6 @@ pub struct AgentApi(pub Arc<Api>);
 /// Messages are boxed, because tokio allocates dozens of slots for a channel of any capacity.
 type Outgoing = mpsc::Sender<Box<pb::ControlMessage>>;
 
-#[tonic::async_trait]
 impl AgentService for AgentApi {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<pb::ControlMessage, Status>> + Send>>;
 

@@ -129,7 +129,6 @@ impl Api {
     }
 }
 
-#[tonic::async_trait]
 impl AuthService for Api {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {

@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 
-#[tonic::async_trait]
 impl ClusterService for Api {
     async fn cluster(
         &self,

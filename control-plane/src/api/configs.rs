@@ -34,7 +34,6 @@ use crate::plugin_config;
 use apply::ConfigUpdate;
 use views::{config_view, revision_view};
 
-#[tonic::async_trait]
 impl ConfigService for Api {
     async fn compare(
         &self,

@@ -214,7 +214,6 @@ pub(super) fn unknown_hold(what: &str) -> Fault {
     .hint("kctl node --help")
 }
 
-#[tonic::async_trait]
 impl GroupService for Api {
     async fn list(
         &self,

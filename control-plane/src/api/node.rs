@@ -88,7 +88,6 @@ fn parse_decommission(request: &v1::DecommissionRequest) -> Result<NodeChange, F
     }
 }
 
-#[tonic::async_trait]
 impl NodeService for Api {
     async fn list(
         &self,

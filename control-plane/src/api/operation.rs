@@ -40,7 +40,6 @@ impl Api {
     }
 }
 
-#[tonic::async_trait]
 impl OperationService for Api {
     async fn get(
         &self,

@@ -142,7 +142,6 @@ impl Api {
     }
 }
 
-#[tonic::async_trait]
 impl PluginService for Api {
     async fn install(
         &self,

@@ -252,7 +252,6 @@ fn parse_origin(origin: v1::RockOrigin) -> Result<RockOrigin, Fault> {
     })
 }
 
-#[tonic::async_trait]
 impl ArtifactService for Api {
     async fn upload(
         &self,

@@ -156,7 +156,6 @@ fn parse_digests(message: &pb::Digests) -> Result<BTreeSet<Digest>, Fault> {
         .collect()
 }
 
-#[tonic::async_trait]
 impl PeerService for Artifacts {
     async fn store_artifact(
         &self,

@@ -79,7 +79,6 @@ struct Sessions {
     reports: watch::Sender<NodeStatus>,
 }
 
-#[tonic::async_trait]
 impl AgentService for Sessions {
     type SessionStream = BoxStream<pb::ControlMessage>;
     type FetchEntitiesStream = BoxStream<pb::EntityChunk>;
@@ -169,7 +168,6 @@ impl AgentService for Sessions {
 
 struct Artifacts(BTreeMap<String, Bytes>);
 
-#[tonic::async_trait]
 impl ArtifactService for Artifacts {
     type DownloadStream = BoxStream<v1::Chunk>;
 

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::cluster::get;
 use crate::dev_node::DevNode;
 use crate::until;
 
@@ -26,7 +25,7 @@ pub struct Clients {
 
 impl Clients {
     pub fn start(nodes: &[DevNode]) -> Self {
-        Self::start_with(nodes, |url| get(url).ok().map(|(status, _)| status))
+        Self::start_with(nodes, send_bare_request)
     }
 
     /// `send` makes one request for a URL with a query, and returns its status.
@@ -105,7 +104,7 @@ impl Clients {
     }
 }
 
-/// Costs far less processor time than [`get`], which builds an HTTP client for each request.
+/// Costs far less processor time than a request through an HTTP client.
 fn send_bare_request(url: &str) -> Option<u16> {
     let (address, path) = url.strip_prefix("http://")?.split_once('/')?;
     let mut stream = TcpStream::connect(address).ok()?;

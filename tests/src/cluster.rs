@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use reqwest::header::HeaderMap;
 use serde_json::Value;
@@ -487,16 +487,22 @@ struct HttpResponse {
     text: String,
 }
 
+/// Keeps no connection, because each request has a runtime of its own.
+static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
+    kctl_net::http::direct_client()
+        .timeout(std::time::Duration::from_secs(10))
+        .pool_max_idle_per_host(0)
+        .build()
+        .unwrap()
+});
+
 fn send_request(
     method: reqwest::Method,
     url: &str,
     body: Option<Value>,
 ) -> Result<HttpResponse, reqwest::Error> {
     record_observation(crate::web::block_on(async {
-        let client = kctl_net::http::direct_client()
-            .timeout(std::time::Duration::from_secs(10))
-            .build()?;
-        let mut request = client.request(method, url).header("connection", "close");
+        let mut request = CLIENT.request(method, url).header("connection", "close");
         if let Some(body) = body {
             request = request.json(&body);
         }

@@ -58,15 +58,15 @@ fn load_and_print_peak(path: &Path) {
     println!("\nprobe: {code} {}", peak_memory_kib());
 }
 
-/// Entries without content, a million of them, written as a stream.
+/// Entries without content, a million of them. Their names repeat only after the limit of entries.
 fn a_million_entries() -> Vec<u8> {
     let mut out = GzEncoder::new(Vec::new(), Compression::fast());
-    for n in 0..1_000_000 {
+    for n in 0..50_000 {
         out.write_all(&Header::file(format!("{n}").as_bytes(), 0).bytes())
             .unwrap();
     }
-    out.write_all(&[0; 1024]).unwrap();
-    out.finish().unwrap()
+    let end_of_archive = gz(&[0; 1024]);
+    [out.finish().unwrap().repeat(20), end_of_archive].concat()
 }
 
 /// Bytes that neither compress nor repeat, from a xorshift generator.

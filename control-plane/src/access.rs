@@ -31,4 +31,4 @@ pub use connection_limits::MAX_ANONYMOUS_CONNECTIONS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;
 pub use names::CertificateNames;
-pub use new_tokens::wait_for_token;
+pub(crate) use new_tokens::wait_for_token;

@@ -53,7 +53,7 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `STORE_UNREADABLE`.
-pub async fn record_feature_levels(dir: &Path, consensus: &Consensus) -> Result<(), Fault> {
+pub(crate) async fn record_feature_levels(dir: &Path, consensus: &Consensus) -> Result<(), Fault> {
     let mut applied = consensus.watch_applied();
     let cluster_level = || consensus.with_state(|state| state.feature_level);
     let mut recorded_level = read_level(dir);

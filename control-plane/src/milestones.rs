@@ -33,7 +33,10 @@ struct Progress {
 
 /// Calls `report` for each milestone, until the member shuts down. `report` runs while the state is
 /// locked, so it must not read the state again.
-pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Milestone<'_>)) {
+pub(crate) async fn follow(
+    consensus: &Consensus,
+    mut report: impl FnMut(&Operation, Milestone<'_>),
+) {
     let member_started_at = Timestamp::now();
     let mut applied = consensus.watch_applied();
     let mut progress = BTreeMap::new();

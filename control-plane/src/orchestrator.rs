@@ -36,7 +36,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped; idle while this member does not lead.
-pub async fn run(
+pub(crate) async fn run(
     consensus: Consensus,
     inventory: Arc<Inventory>,
     wait_reasons: watch::Sender<Arc<WaitingReport>>,

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, stream};
 use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::SealingKey;
@@ -69,7 +70,20 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// The reason why it could not start (`STORE_CORRUPT`, `ADDRESS_IN_USE`, …), or the first task that
 /// ended by itself.
-pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
+pub fn run(
+    config: Config,
+    ports: Ports,
+    shutdown: CancellationToken,
+) -> LocalBoxFuture<'static, Result<(), Fault>> {
+    // A `pub async fn` would be compiled into the unit tests too, with all that it calls.
+    Box::pin(run_member(config, ports, shutdown))
+}
+
+async fn run_member(
+    config: Config,
+    ports: Ports,
+    shutdown: CancellationToken,
+) -> Result<(), Fault> {
     let grpc_listener = bind(&*ports.network, config.listen.grpc).await?;
     let http_listener = bind(&*ports.network, config.listen.http).await?;
     let raft_listener = bind(&*ports.network, config.listen.raft).await?;

@@ -32,7 +32,7 @@ pub use request::Request;
 /// How long the agent measures traffic before a change, if Kong's logs give no baseline.
 const BASELINE: Duration = Duration::from_secs(3);
 
-pub async fn run(
+pub(crate) async fn run(
     request: Request,
     mut cli: Cli,
     command: impl AsyncFnOnce(Cli, Client) -> Outcome,

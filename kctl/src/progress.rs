@@ -80,7 +80,7 @@ pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item 
 ///
 /// # Errors
 /// `Unfinished` after `timeout`, `Interrupted` after Ctrl-C (the operation goes on), or a fault.
-pub async fn follow(
+pub(crate) async fn follow(
     client: &Client,
     id: &str,
     style: ProgressStyle,
@@ -98,7 +98,7 @@ pub async fn follow(
 ///
 /// # Errors
 /// Those of [`follow`].
-pub async fn follow_all(
+pub(crate) async fn follow_all(
     client: &Client,
     operations: &[(String, String)],
     style: ProgressStyle,
@@ -112,7 +112,7 @@ pub async fn follow_all(
 
 /// Like [`follow_all`], but if there are many operations, prints one combined progress for all.
 /// That omits the results of the traffic checks, so the caller must print them.
-pub async fn follow_batch(
+pub(crate) async fn follow_batch(
     client: &Client,
     operations: &[(String, String)],
     style: ProgressStyle,

@@ -15,14 +15,17 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
 /// The installed plugins of all groups.
-pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
+pub(crate) async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
     Ok(client
         .unary(PluginApi::list, ListPluginsRequest::default())
         .await?
         .plugins)
 }
 
-pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<PluginView>, Fault> {
+pub(crate) async fn group_plugins(
+    ctx: &CommandContext,
+    group: &str,
+) -> Result<Vec<PluginView>, Fault> {
     Ok(all_plugins(&ctx.client)
         .await?
         .into_iter()
@@ -32,7 +35,11 @@ pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<Plug
 
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, and those of the call.
-pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
+pub(crate) async fn get_plugin(
+    ctx: &CommandContext,
+    name: &str,
+    group: &str,
+) -> Outcome<PluginView> {
     let request = GetPluginRequest {
         name: name.to_owned(),
         group: group.to_owned(),
@@ -40,7 +47,7 @@ pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcom
     Ok(ctx.client.unary(PluginApi::get, request).await?)
 }
 
-pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+pub(crate) async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
     Ok(ctx
         .client
         .unary(NodeApi::list, ListNodesRequest::default())
@@ -48,7 +55,7 @@ pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
         .nodes)
 }
 
-pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeView>, Fault> {
+pub(crate) async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeView>, Fault> {
     Ok(all_nodes(ctx)
         .await?
         .into_iter()
@@ -57,7 +64,10 @@ pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeVi
 }
 
 /// Each version of Kong in the group, with what one of its nodes reports about it.
-pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownKong>, Fault> {
+pub(crate) async fn group_kongs(
+    ctx: &CommandContext,
+    group: &str,
+) -> Result<Vec<KnownKong>, Fault> {
     let mut nodes = group_nodes(ctx, group).await?;
     nodes.retain(|node| !node.kong_version.is_empty());
     keep_one_node_per_version(&mut nodes);
@@ -100,7 +110,7 @@ fn keep_one_node_per_version(nodes: &mut Vec<NodeView>) {
     nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
 }
 
-pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
+pub(crate) async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
     ctx.client
         .unary(
             NodeApi::get,
@@ -112,10 +122,10 @@ pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault>
         .await
 }
 
-pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
+pub(crate) async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
     client.unary(ClusterApi::cluster, ClusterRequest {}).await
 }
 
-pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
+pub(crate) async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
     client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use ::kctl_kong_adapter;
 use clap::Command;
+use futures_util::future::LocalBoxFuture;
 use kctl_agent_core::gateway::{Gateway, KongObservation};
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::Kong;
@@ -140,7 +141,16 @@ pub struct Ports {
 ///
 /// # Errors
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
-pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
+pub fn run(
+    config: Config,
+    ports: Ports,
+    shutdown: CancellationToken,
+) -> LocalBoxFuture<'static, Result<(), Fault>> {
+    // A `pub async fn` would be compiled into the unit tests too, with all that it calls.
+    Box::pin(run_agent(config, ports, shutdown))
+}
+
+async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
     let Ports {
         gateway,
         network,

@@ -35,7 +35,7 @@ pub enum Ending {
 
 /// Whether the stopping agent should say goodbye: only if its Kong ends too. Otherwise the cluster
 /// would forget a Kong that still serves.
-pub async fn is_due(gateway: &dyn Runtime) -> bool {
+pub(crate) async fn is_due(gateway: &dyn Runtime) -> bool {
     let kong_exit = async {
         while gateway.observe().await.facts.state != KongState::Down {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -58,7 +58,7 @@ async fn is_machine_shutting_down() -> bool {
 
 /// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its
 /// tasks on at once.
-pub async fn say(config: &Config, ending: Ending) {
+pub(crate) async fn say(config: &Config, ending: Ending) {
     // A node that has never joined is unknown to the cluster.
     if certificates::has_to_join(config) {
         return;

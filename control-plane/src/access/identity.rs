@@ -101,7 +101,7 @@ fn load_configured_certificates(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `JOIN_TOKEN_REQUIRED`, why the cluster refuses a token, `CERTIFICATE_INVALID`.
-pub async fn obtain_first_certificate(
+pub(crate) async fn obtain_first_certificate(
     config: &Config,
     keys: &Keys,
     network: Arc<dyn Network>,

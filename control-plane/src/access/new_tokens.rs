@@ -17,7 +17,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `NO_QUORUM`, `SHUTTING_DOWN`.
-pub async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), Fault> {
+pub(crate) async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), Fault> {
     let id = token.id();
     let is_known = || consensus.with_state(|state| state.access.tokens.contains_key(&id));
     if is_known() {

@@ -24,7 +24,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs until it is dropped. While this member does not lead, it is idle and `holdings_sender` is
 /// empty.
-pub async fn run(
+pub(crate) async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
     vault: Vault,

@@ -19,7 +19,7 @@ const ASK_AFTER_SILENCE: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `MEMBER_REMOVED`.
-pub async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<(), Fault> {
+pub(crate) async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<(), Fault> {
     let mut leadership = consensus.watch_leadership();
     let mut applied = consensus.watch_applied();
     loop {

@@ -24,7 +24,7 @@ const PERMANENT_REJECTIONS: &[Code] = &[
 ///
 /// # Errors
 /// A rejection with a code in `PERMANENT_REJECTIONS`.
-pub async fn run(
+pub(crate) async fn run(
     consensus: Consensus,
     own_url: String,
     members: Vec<String>,

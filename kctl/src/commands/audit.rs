@@ -45,7 +45,7 @@ impl ChainEnd {
 }
 
 /// Verifying a file needs no control plane, and so does not call `ctx`.
-pub async fn run(
+pub(crate) async fn run(
     printer: &Printer,
     ctx: impl FnOnce() -> Outcome<CommandContext>,
     args: AuditArgs,

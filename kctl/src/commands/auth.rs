@@ -22,7 +22,7 @@ use crate::output::format_time;
 use crate::query::{get_cluster, who_am_i};
 
 /// `ctx` is lazy, because a login has to work before any context exists.
-pub async fn run(
+pub(crate) async fn run(
     global: &Global,
     ctx: impl FnOnce() -> Outcome<CommandContext>,
     command: AuthCommand,
@@ -74,7 +74,7 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 }
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
-pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
+pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let current_name = choose_name(global)?;
     let stored_context = context::load_file()?.contexts.remove(&current_name);
     let has_explicit_url = args.url.is_some() || !global.server.is_empty();

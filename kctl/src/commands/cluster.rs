@@ -17,7 +17,7 @@ use crate::global_flags::Global;
 use crate::output::Printer;
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
-pub async fn run(
+pub(crate) async fn run(
     global: &Global,
     printer: &Printer,
     ctx: impl FnOnce() -> Outcome<CommandContext>,

@@ -24,7 +24,7 @@ use crate::cli::ConfigCommand;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-pub async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {
         ConfigCommand::List(args) => show::list(ctx, args).await,
         ConfigCommand::Get(args) => show::get(ctx, args).await,

@@ -21,7 +21,7 @@ use crate::fail::Outcome;
 use members::Members;
 use session::Session;
 
-pub async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
     let listener = listen(args.port.unwrap_or(0)).await?;
     let address = listener.local_addr()?;
     let members = Members::find(ctx.client.clone()).await?;

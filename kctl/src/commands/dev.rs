@@ -30,7 +30,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(90);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub async fn run(args: DevArgs) -> Outcome {
+pub(crate) async fn run(args: DevArgs) -> Outcome {
     match &args.command {
         Some(DevCommand::Down { dir }) => down(dir).await,
         Some(DevCommand::Supervise { dir }) => run_supervisor(dir).await,

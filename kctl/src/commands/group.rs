@@ -10,7 +10,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, build_table, format_time};
 
-pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
         group: args.group,
         hold: hold.into(),

@@ -23,7 +23,7 @@ use crate::output::Printer;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
-pub async fn run(
+pub(crate) async fn run(
     printer: &Printer,
     ctx: impl Fn() -> Outcome<CommandContext>,
     command: NodeCommand,

@@ -18,7 +18,7 @@ pub use describe::describe;
 use intervention::Action;
 use lookup::Purpose;
 
-pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
     if let Some((id, purpose)) = id_argument(&mut command) {
         *id = lookup::resolve(ctx, id, purpose).await?;
     }
@@ -72,12 +72,12 @@ fn id_argument(command: &mut OperationCommand) -> Option<(&mut String, Purpose)>
     }
 }
 
-pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
+pub(crate) async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     let request = GetOperationRequest { id: id.to_owned() };
     Ok(ctx.client.unary(OperationApi::get, request).await?)
 }
 
-pub async fn fetch_operations(
+pub(crate) async fn fetch_operations(
     ctx: &CommandContext,
     request: ListOperationsRequest,
 ) -> Outcome<Vec<OperationView>> {

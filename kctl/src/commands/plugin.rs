@@ -44,7 +44,7 @@ use crate::fail::Outcome;
 use crate::output::Printer;
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
-pub async fn run(
+pub(crate) async fn run(
     printer: &Printer,
     ctx: impl Fn() -> Outcome<CommandContext>,
     command: PluginCommand,

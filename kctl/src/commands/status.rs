@@ -10,7 +10,7 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::adapt_suggestions;
 
-pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
         return print(ctx, &ctx.client.status().await?);
     }

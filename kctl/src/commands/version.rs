@@ -21,7 +21,7 @@ struct Versions {
     server: Option<String>,
 }
 
-pub async fn run(global: &Global, printer: &Printer) -> Outcome {
+pub(crate) async fn run(global: &Global, printer: &Printer) -> Outcome {
     let server = match choose_context(global) {
         Ok(context) => {
             let client = Client::new(context)?;

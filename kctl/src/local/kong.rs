@@ -28,7 +28,10 @@ node = \"local\"
 
 /// Finds Kong and writes its paths to local.toml. Returns the configuration for the embedded agent,
 /// and the lock that keeps other agents away from this Kong.
-pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, DirectoryLock)> {
+pub(crate) async fn find(
+    directory: &Directory,
+    request: &Request,
+) -> Outcome<(Config, DirectoryLock)> {
     let path = directory.config();
     let text = if path.exists() {
         fs::read_to_string(&path)?

@@ -50,7 +50,7 @@ const OLD_SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
 const MIGRATIONS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
-pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
+pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
     let view = client.status().await?;
     let unfinished: Vec<_> = view
         .operations
@@ -113,7 +113,7 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
 
 /// Waits while operations advance or the agent acts. `effect` says whether the user's command
 /// changes anything; only then does the agent also repair the node.
-pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Fault> {
+pub(crate) async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Fault> {
     let start = Instant::now();
     let mut last_activity = start;
     loop {
@@ -138,7 +138,7 @@ pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Faul
 
 /// Waits for the second part of a plugin's database migrations, which runs only once no old worker
 /// is left.
-pub async fn wait_for_migrations(gateway: &Kong) {
+pub(crate) async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
         eprintln!("… finishing  the migrations");
     }
@@ -161,7 +161,7 @@ pub async fn wait_for_migrations(gateway: &Kong) {
 
 /// Waits briefly until the agent has stopped the plugin servers that only old workers use. It does
 /// so once the last old worker has exited. Warns if such a server still runs.
-pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
+pub(crate) async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
     let limit = if effect == Effect::Changes {
         OLD_SERVERS_TIMEOUT
     } else {

@@ -40,7 +40,7 @@ pub trait Role {
 }
 
 /// `timeout` limits each step that waits for the cluster.
-pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
+pub(crate) async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
     let timeout_error = |what: &Step| {
         Fault::new(
             Code::UNREACHABLE,

@@ -114,7 +114,7 @@ fn first_quoted(text: &str) -> Option<&str> {
 
 /// Reports the failure if a plugin caused it. `boot_outcome` says which plugins kctl set up before
 /// the start. If some of the group's may be missing, the container's last log line says so.
-pub async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr: &Stderr) {
+pub(crate) async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr: &Stderr) {
     if let Some(culprit) = stderr.find_culprit(&boot_outcome.plugins) {
         report_culprit(config, boot_outcome, stderr, culprit).await;
     }

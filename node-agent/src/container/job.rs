@@ -34,7 +34,7 @@ const ATTEMPT_DURATION: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// As [`supervisor::spawn`].
-pub async fn run(
+pub(crate) async fn run(
     command: Command,
     directory: &Directory,
     mut signals: Signals,
@@ -101,7 +101,7 @@ impl PluginErrors {
 
 /// Whether Kong fails to load these plugins, with an error that names a plugin. If the container
 /// has all its plugins, only such a failure makes it necessary to watch the job.
-pub async fn fails_to_load(
+pub(crate) async fn fails_to_load(
     config: &Config,
     settings: &KongSettings,
     plugins: &WantedPlugins,

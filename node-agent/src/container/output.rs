@@ -59,7 +59,7 @@ pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()
 }
 
 /// Waits a moment for the threads of [`tee`].
-pub async fn flush(threads: &[JoinHandle<()>]) {
+pub(crate) async fn flush(threads: &[JoinHandle<()>]) {
     Poller::every(RETRY_PAUSE)
         .for_at_most(FLUSH_TIMEOUT)
         .until(|| threads.iter().all(JoinHandle::is_finished))

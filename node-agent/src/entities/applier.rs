@@ -39,7 +39,7 @@ const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(50);
 const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 /// Works on the entity task of the accepted spec, until `shutdown`.
-pub async fn run(
+pub(crate) async fn run(
     gateway: Arc<dyn Entities>,
     store: Arc<dyn SavedEntities>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,

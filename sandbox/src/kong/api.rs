@@ -36,7 +36,7 @@ const REPEATED_LOAD_ERROR: &str = "/usr/local/openresty/lualib/resty/core/base.l
     loop or previous error loading module 'kong.api'";
 
 /// Answers a request to the Admin API.
-pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
+pub(crate) async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
     if !directives::is_request_allowed(&node.engine.host().conf, "admin", &request.parts.headers) {
         return respond(Ok((403, Value::Null)));
     }

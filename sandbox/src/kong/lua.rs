@@ -25,7 +25,7 @@ use crate::kong::conf::bundled;
 use crate::kong::db::Data;
 use crate::kong::raw;
 
-pub use coroutine::{CoroutineStop, drive};
+pub(crate) use coroutine::{CoroutineStop, drive};
 pub use dao::{Refusal, complete};
 pub use entities::EntityInput;
 pub use host_state::{Host, Phase};

@@ -26,7 +26,7 @@ use crate::kong::{log, version};
 pub use request::LuaRequest;
 
 /// Answers a request to the proxy.
-pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
+pub(crate) async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
     let mut log_entry = LoggedRequest::begin(&incoming);
     let reply = answer(node, incoming, &mut log_entry).await;
     log_entry.status = match &reply {

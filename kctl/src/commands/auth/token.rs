@@ -17,7 +17,7 @@ use crate::setup::join_command;
 /// `uses` limits how many machines may join with a token. Other tokens have this value.
 const NOT_FOR_JOINING: u32 = 0;
 
-pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
     match command {
         TokenCommand::Create(args) => {
             let request = CreateTokenRequest {
@@ -60,7 +60,10 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
     }
 }
 
-pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewToken, Fault> {
+pub(crate) async fn create(
+    client: &Client,
+    request: CreateTokenRequest,
+) -> Result<NewToken, Fault> {
     // A retry after a lost response creates a second token. That is harmless: the secret of the
     // first was lost with the response, and the token expires.
     client.unary(AuthApi::create_token, request).await
@@ -96,7 +99,7 @@ fn table(tokens: &[TokenView]) -> Table {
 
 /// `kctl node token create` and `kctl cluster token create`: creates a join token, and prints the
 /// command with which a machine uses it.
-pub async fn create_join_token(
+pub(crate) async fn create_join_token(
     ctx: &CommandContext,
     role: JoinRole,
     args: JoinTokenArgs,

@@ -37,7 +37,7 @@ fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is
 /// always complete.
-pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
+pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
         return Err(Fault::new(
             Code::BACKUP_EXISTS,

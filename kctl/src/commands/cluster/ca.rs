@@ -12,7 +12,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::query::who_am_i;
 
-pub async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
     match command {
         CaCommand::Show => ctx
             .printer

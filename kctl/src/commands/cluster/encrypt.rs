@@ -18,7 +18,7 @@ use crate::global_flags::Global;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn run(
+pub(crate) async fn run(
     global: &Global,
     ctx: &CommandContext,
     reason: String,

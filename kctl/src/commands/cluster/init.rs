@@ -68,7 +68,7 @@ struct Member<'a> {
     token: Option<JoinToken>,
 }
 
-pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Outcome {
+pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Outcome {
     let host = args.address.as_deref().map(Host::parse).transpose()?;
     let token = args
         .join_token

@@ -59,7 +59,7 @@ impl Goal {
     }
 }
 
-pub async fn list(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn list(ctx: &CommandContext) -> Outcome {
     let view = ctx.client.cluster().await?;
     ctx.printer.print_list(
         &view.members,
@@ -68,7 +68,7 @@ pub async fn list(ctx: &CommandContext) -> Outcome {
     )
 }
 
-pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
+pub(crate) async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
     let request = JoinRequest {
         address,
         reason: args.reason.text.clone(),
@@ -78,7 +78,7 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
     wait_for_change(ctx, &change, &args, Goal::Voter).await
 }
 
-pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
+pub(crate) async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
         confirmation::ensure_terminal("removing a member")?;
         eprintln!(
@@ -142,7 +142,7 @@ async fn wait_for_change(
     print_result(&format!(" {}", goal.describe_result()))
 }
 
-pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
+pub(crate) async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
     let request = TransferLeaderRequest { id };
     let response = ctx
         .client

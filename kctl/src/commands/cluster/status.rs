@@ -7,7 +7,7 @@ use crate::fail::Outcome;
 use crate::output::{Table, build_table, with_symbol};
 use crate::query::get_cluster;
 
-pub async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let view = get_cluster(&ctx.client).await?;
     ctx.printer.print_value(&view, "cluster", || {
         ctx.printer.render_table(&member_table(&view))

@@ -28,7 +28,7 @@ use crate::progress::show_warnings;
 use configs::write_configs;
 use steps::execute;
 
-pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     let outcome = match &args.plan {
         Some(path) => apply_saved_plan(ctx, path, &args).await,
         None => apply_files(ctx, &args).await,
@@ -136,7 +136,7 @@ fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(
+pub(crate) async fn install_and_apply(
     ctx: &CommandContext,
     args: InstallArgs,
     sources: Request,

@@ -20,7 +20,7 @@ use crate::progress::show_warnings;
 ///
 /// A fingerprint identifies the state of Kong that was compared. If Kong's differs from
 /// `saved_plan_fingerprint` by now, nothing is applied.
-pub async fn confirm_and_apply(
+pub(crate) async fn confirm_and_apply(
     ctx: &CommandContext,
     request: ConfigsRequest,
     files: Option<&Files>,
@@ -96,7 +96,7 @@ async fn compare_for_change(
     Ok(comparison)
 }
 
-pub async fn compare(
+pub(crate) async fn compare(
     ctx: &CommandContext,
     request: &ConfigsRequest,
 ) -> Result<ConfigComparison, Fault> {

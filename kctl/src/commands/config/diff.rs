@@ -16,7 +16,7 @@ use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
 
-pub async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     print_error_for_scripts(ctx, show_differences(ctx, args).await)
 }
 

@@ -26,7 +26,7 @@ use assignments::EditedValues;
 pub use assignments::{apply_assignments, remove_field};
 
 /// Updates the plugin's configuration with this scope, or creates one.
-pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
+pub(crate) async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let new = build_empty_config(&args.plugin, &args.scope);
     let existing = find_in_scope(ctx, &args.group.group, &args.plugin, &args.scope).await?;
     let mut config = existing.and_then(|view| view.config).unwrap_or(new);
@@ -227,7 +227,7 @@ fn explain_missing_config(name: &str, args: &ConfigIdsArgs, existing: &[ConfigVi
     Fault::new(Code::CONFIG_NOT_FOUND, message).hint(list)
 }
 
-pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let views = find_named_configs(ctx, &args).await?;
     if let Some(unmanaged) = views.iter().find(|view| !view.managed) {
         let id = unmanaged
@@ -253,7 +253,7 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
 }
 
 /// Makes kctl manage configurations that were created without it.
-pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let views = find_named_configs(ctx, &args).await?;
     let configs = views.into_iter().filter_map(|view| view.config).collect();
     let request = ConfigsRequest {

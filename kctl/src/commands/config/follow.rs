@@ -31,7 +31,7 @@ const POLL_DIVISOR: u32 = 60;
 const NO_NEW_REVISION: u32 = 0;
 
 /// Waits until Kong has the revision and its watch is over, and prints the result.
-pub async fn wait_and_print(
+pub(crate) async fn wait_and_print(
     ctx: &CommandContext,
     group: &str,
     revision: u32,

@@ -8,7 +8,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, adapt_suggestions, build_table, format_time, prefix_lines};
 
-pub async fn run(ctx: &CommandContext, group: &str) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     let history = fetch_history(ctx, group).await?;
     ctx.printer.print_data(&history, "config", || {
         let mut text = ctx.printer.render_table(&table(&history.revisions));

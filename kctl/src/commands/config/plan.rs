@@ -27,7 +27,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::install::InstallOptions;
 use crate::fail::Outcome;
 use crate::output::adapt_suggestions;
-pub use forecast::check_without_schemas;
+pub(crate) use forecast::check_without_schemas;
 use forecast::{forecast_or_defer_all, without_deferred};
 use releases::Timing;
 use values::{Findings, Schemas};
@@ -50,7 +50,7 @@ pub struct Plan {
 ///
 /// A new release may lack a field that has a value in Kong. The permission to drop that value is
 /// recorded in `plugin_changes.options`, for the install.
-pub async fn make(
+pub(crate) async fn make(
     ctx: &CommandContext,
     files: &Files,
     plugin_changes: &mut PluginChanges,

@@ -40,7 +40,7 @@ impl Secrets {
 /// Fetches all configurations of a group. With a `scope`, each view's `effective` says what happens
 /// to a request in that scope: Kong uses the configuration (`Some(true)`), a more specific one wins
 /// (`Some(false)`), or it does not apply (`None`).
-pub async fn fetch_configs(
+pub(crate) async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,
     secrets: Secrets,
@@ -55,7 +55,7 @@ pub async fn fetch_configs(
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
-pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
+pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
     let mut views = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
     if args.managed {
         views.retain(|view| view.managed);
@@ -163,7 +163,7 @@ pub fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
         .all(|(filter, part)| filter.as_ref().is_none_or(|name| name == part))
 }
 
-pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
+pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     let request_scope = args.effective.then(|| parse_scope(&args.scope));
     let is_scope_missing = request_scope == Some(ConfigScope::default());
     if is_scope_missing {
@@ -243,7 +243,7 @@ fn effective_table(views: &[ConfigView]) -> Table {
     )
 }
 
-pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
+pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     let secrets = Secrets::from_flag(args.with_secrets);
     let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
     views.retain(|view| view.managed || args.all);

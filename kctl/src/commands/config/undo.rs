@@ -11,7 +11,7 @@ use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
 use crate::progress::show_warnings;
 
-pub async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),

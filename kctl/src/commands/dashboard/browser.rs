@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-pub async fn open(link: String, port: u16) {
+pub(crate) async fn open(link: String, port: u16) {
     // Without a display, xdg-open would start a text browser that nobody sees, and that would use
     // up the link.
     let has_browser = !cfg!(target_os = "linux")

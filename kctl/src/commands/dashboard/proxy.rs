@@ -60,7 +60,7 @@ impl IntoResponse for Rejection {
     }
 }
 
-pub async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     session: Session,
     members: Members,

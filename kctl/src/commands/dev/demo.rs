@@ -32,7 +32,7 @@ const SAMPLE_FILES: [(&str, &str); 2] = [
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Without `once`, this never returns after the install, so that the user can take over.
-pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
+pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
 

@@ -29,7 +29,7 @@ struct Report {
     passed: Vec<String>,
 }
 
-pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     let report = match ctx.client.status().await {
         Ok(view) => check_cluster(&view, &args.node)?,
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {

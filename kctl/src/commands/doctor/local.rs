@@ -64,7 +64,7 @@ struct RepairOutcome {
     failure: Option<String>,
 }
 
-pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let location = locate_kong(args);
 
     let mut diagnosis = examine(&location).await;

@@ -15,7 +15,7 @@ use crate::commands::plugin::summary::describe_duration;
 use crate::fail::Outcome;
 use crate::query::get_node;
 
-pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();
     let node = get_node(ctx, &id).await?;
     let mut plugins = args.plugins.clone();
@@ -66,7 +66,7 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
 }
 
 /// Uploads the node's copy of the plugin, and starts the operation that adopts it.
-pub async fn start(
+pub(crate) async fn start(
     client: &Client,
     node: &str,
     plugin: &str,

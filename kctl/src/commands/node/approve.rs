@@ -10,7 +10,7 @@ use crate::client::NodeApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
-pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
     // The command needs either names or --all-nodes.
     if args.nodes.is_empty() != args.all_nodes {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")

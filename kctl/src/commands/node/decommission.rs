@@ -24,7 +24,7 @@ const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins;
     if it shares a database with other nodes, \
     it needs every plugin that they configure from now on";
 
-pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.change.dry_run;
     let is_harmless = dry_run || args.cancel;
     if !is_harmless && !args.yes {

@@ -9,7 +9,7 @@ use crate::fail::Outcome;
 use crate::output::symbol;
 use crate::query::get_node;
 
-pub async fn run(ctx: &CommandContext, id: String) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, id: String) -> Outcome {
     let view = get_node(ctx, &id).await?;
     let resource_name = format!("node/{}", view.id);
     ctx.printer.print_value(&view, &resource_name, || {

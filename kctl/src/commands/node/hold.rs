@@ -19,12 +19,12 @@ use crate::query::get_node;
 /// How long to wait for the result of a drain command.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn hold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn hold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let result = "held: kctl changes nothing on it";
     send_and_print(ctx, args, HoldChange::Hold, result).await
 }
 
-pub async fn unhold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn unhold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let result = "released: kctl may change it again";
     send_and_print(ctx, args, HoldChange::Unhold, result).await
 }
@@ -40,7 +40,7 @@ async fn send_and_print(
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
-pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     if args.change.dry_run {
         let result = "held, and drained by its agent's command";
         return send_and_print(ctx, args, HoldChange::Drain, result).await;

@@ -58,7 +58,7 @@ struct Node {
 }
 
 /// `ctx` has the user's own credentials, if they are logged in. Adopting plugins needs them.
-pub async fn run(
+pub(crate) async fn run(
     printer: &Printer,
     ctx: impl Fn() -> Outcome<CommandContext>,
     args: NodeInitArgs,

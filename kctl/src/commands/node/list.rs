@@ -11,7 +11,7 @@ use crate::output::{
 };
 use crate::query::all_nodes;
 
-pub async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let nodes = all_nodes(ctx).await?;
     ctx.printer.print_list(
         &nodes,

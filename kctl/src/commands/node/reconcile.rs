@@ -8,7 +8,7 @@ use crate::client::NodeApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-pub async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest {
         nodes: args.nodes,
         reason: args.change.reason.text,

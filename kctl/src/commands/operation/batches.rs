@@ -20,7 +20,7 @@ const LIMIT: u32 = 100;
 ///
 /// # Errors
 /// `OPERATION_NOT_FOUND`.
-pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
+pub(crate) async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
     match fetch_operation(ctx, id).await {
         Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
             let operations = fetch_batch(ctx, id).await?;
@@ -35,7 +35,7 @@ pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>>
 }
 
 /// The operations of a batch; empty if the batch does not exist.
-pub async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
+pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
     fetch_operations(
         ctx,
         ListOperationsRequest {
@@ -49,7 +49,7 @@ pub async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<Opera
 }
 
 /// Follows the operations until `until` is true for each. Returns them in the same order.
-pub async fn follow(
+pub(crate) async fn follow(
     ctx: &CommandContext,
     views: &[OperationView],
     style: ProgressStyle,

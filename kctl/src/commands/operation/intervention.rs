@@ -31,7 +31,7 @@ fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     })
 }
 
-pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
+pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
     let view = ctx
         .client
         .unary(OperationApi::pause, build_request(&args)?)
@@ -44,7 +44,7 @@ pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
     )
 }
 
-pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
+pub(crate) async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
     let message = ExcuseRequest {
         step_in: Some(build_request(&args)?),
         node: node.clone(),
@@ -90,7 +90,7 @@ fn print_effect(
 
 /// Sends the intervention and follows the operation. An abort succeeds if the operation ends as
 /// `Aborted`, and no configuration was lost.
-pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
+pub(crate) async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
     let step_in = build_request(&args.intervention)?;
     let client = &ctx.client;
     let view = match action {

@@ -7,7 +7,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, build_table, format_time, or_dash};
 
-pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::collect_lines(&views);
     lines.retain(|line| node.is_none_or(|n| line.node == n));

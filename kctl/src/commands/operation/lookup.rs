@@ -26,7 +26,11 @@ pub enum Purpose {
 
 /// # Errors
 /// `OPERATION_NOT_FOUND`, also if several match; `OPERATION_ENDED`; those of the call.
-pub async fn resolve(ctx: &CommandContext, argument: &str, purpose: Purpose) -> Outcome<String> {
+pub(crate) async fn resolve(
+    ctx: &CommandContext,
+    argument: &str,
+    purpose: Purpose,
+) -> Outcome<String> {
     if let Ok(id) = uuid::Uuid::parse_str(argument) {
         return Ok(id.to_string());
     }

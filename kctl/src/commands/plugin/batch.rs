@@ -30,7 +30,7 @@ type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> Str
 ///
 /// `accepted.operations` has the leader's answer for each of `plugins`, in the same order. If many
 /// plugins succeed, one summary from `describe_many` replaces the texts of `describe_success`.
-pub async fn finish(
+pub(crate) async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,

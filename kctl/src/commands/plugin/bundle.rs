@@ -25,7 +25,7 @@ struct BundleOutput {
     rocks: Vec<LockedRock>,
 }
 
-pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     let references = Reference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
     let mut options = args.rocks.options();
     options.load.allow_native = args.allow_native;

@@ -43,7 +43,11 @@ async fn list_releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseVi
 
 /// Finds the release with this version. Errors count as "not found", because an older leader does
 /// not know the request. If the version is taken after all, a later upload reports the conflict.
-pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
+pub(crate) async fn find_version(
+    ctx: &CommandContext,
+    name: &str,
+    version: &str,
+) -> Option<ReleaseView> {
     list_releases(ctx, name)
         .await
         .ok()?
@@ -55,7 +59,7 @@ pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Op
 ///
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, `GROUP_AMBIGUOUS`, `ARTIFACT_NOT_FOUND`.
-pub async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<ReleaseView> {
+pub(crate) async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<ReleaseView> {
     let (name, version) = split_reference(&args.release)?;
     let version = match (version, &args.group) {
         (Some(version), _) => version.to_owned(),

@@ -58,7 +58,7 @@ pub fn group_name(group: &str) -> &str {
 ///
 /// # Errors
 /// `FEATURE_LEVEL` for options that an older leader would ignore.
-pub async fn build_policy(
+pub(crate) async fn build_policy(
     ctx: &CommandContext,
     args: &RolloutArgs,
 ) -> Result<RolloutPolicy, Fault> {
@@ -133,7 +133,7 @@ pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallReq
 /// to its end.
 ///
 /// `name` is the output for `-o name`. `describe_success` gets `None` if there was nothing to do.
-pub async fn finish(
+pub(crate) async fn finish(
     ctx: &CommandContext,
     accepted: OperationAccepted,
     flow: &FlowArgs,
@@ -203,7 +203,7 @@ pub fn plan_to_json(plan: &OperationAccepted) -> serde_json::Value {
 
 /// Follows a rollback that the user wants. The command succeeds if everything is as before the
 /// operation.
-pub async fn follow_rollback(
+pub(crate) async fn follow_rollback(
     ctx: &CommandContext,
     id: &str,
     flow: &FlowArgs,
@@ -243,7 +243,7 @@ fn is_fully_restored(view: &OperationView) -> bool {
 
 /// Warns about the nodes that successful operations changed: checks that kctl could not run there,
 /// growing memory, and problems that may keep Kong's next start from loading the plugins.
-pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
+pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     const CODES: [Code; 9] = [
         Code::PLUGIN_SERVER_MAY_END,
         Code::PLUGIN_SERVER_SHARED,

@@ -43,7 +43,7 @@ pub struct Side {
     pub priority: Option<f64>,
 }
 
-pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
     let release = catalogue::find(ctx, &args.installed).await?;
     let old = release::download(&ctx.client, &release.digest, &release.version).await?;
     let group = group_name(args.installed.group.as_deref().unwrap_or_default());

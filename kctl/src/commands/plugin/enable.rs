@@ -21,7 +21,7 @@ use crate::fail::Outcome;
 use crate::progress;
 use crate::query::{self, get_plugin};
 
-pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs {
         name,
         group,

@@ -80,7 +80,7 @@ impl Destination for ImageDestination {
 }
 
 /// Exports the plugins of the sources on the command line.
-pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
+pub(crate) async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
     let output_dir = Target::of(args)?;
     let requested_version = args.linter.kong;
     let local_kong = LocalKong::find(requested_version).await;
@@ -200,7 +200,7 @@ fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
 }
 
 /// Exports the plugins that are installed in a group.
-pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
+pub(crate) async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
     let output_dir = Target::of(args)?;
     let group = group_name(&args.group);
     let plugins = group_plugins(ctx, group).await?;

@@ -8,7 +8,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::query::get_plugin;
 
-pub async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(ctx, &name, &group).await?;
     let nodes = nodes_for_table(ctx).await?;
     let resource_name = format!("plugin/{}", view.name);

@@ -8,7 +8,7 @@ use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, build_wide_table, format_time};
 
-pub async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
     let request = HistoryRequest {
         name: args.name,
         group: args.group,

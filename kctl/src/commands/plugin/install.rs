@@ -45,7 +45,7 @@ use check::{CheckedPlugin, check};
 pub use check::{ensure_no_clash, print_contents};
 pub use instances::keep_priority;
 pub use options::InstallOptions;
-pub use resolve::{ResolvedPlugin, resolve};
+pub(crate) use resolve::{ResolvedPlugin, resolve};
 
 /// The leader's answer. Several plugins start as a batch, so that every node reloads once.
 pub enum Accepted {
@@ -53,7 +53,7 @@ pub enum Accepted {
     Batch(BatchAccepted),
 }
 
-pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
     let options = InstallOptions::of(ctx, &args).await?;
     let destination = Destination {
         cluster: Some((ctx, group_name(&options.request.group))),
@@ -65,7 +65,7 @@ pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> O
 }
 
 /// Runs the steps after [`resolve`], and writes the lock file.
-pub async fn roll_out(
+pub(crate) async fn roll_out(
     ctx: &CommandContext,
     mut plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
@@ -80,7 +80,7 @@ pub async fn roll_out(
 }
 
 /// Runs the steps after [`check`], and writes the lock file.
-pub async fn roll_out_checked(
+pub(crate) async fn roll_out_checked(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     lock: Option<NewLock>,
@@ -169,7 +169,7 @@ async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[Checke
     })
 }
 
-pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
+pub(crate) async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     let provisional = false;
     upload_as(ctx, plugins, provisional).await
 }
@@ -215,7 +215,7 @@ fn set_provisional(mut message: UploadMessage, provisional: bool) -> UploadMessa
 
 /// Sends the install request to the leader. `dry_run` is either the user's `--dry-run`, or set for
 /// kctl's own check before the real request.
-pub async fn start(
+pub(crate) async fn start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
@@ -280,7 +280,7 @@ fn build_request(
 }
 
 /// Returns the leader's answer for each plugin.
-pub async fn request_dry_run(
+pub(crate) async fn request_dry_run(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
@@ -292,7 +292,7 @@ pub async fn request_dry_run(
     })
 }
 
-pub async fn follow(
+pub(crate) async fn follow(
     ctx: &CommandContext,
     accepted: Accepted,
     plugins: &[CheckedPlugin],

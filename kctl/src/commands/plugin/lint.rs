@@ -28,7 +28,7 @@ struct LintedPlugin {
 }
 
 /// With a `client`, also compares the plugins with those installed in the cluster.
-pub async fn run(
+pub(crate) async fn run(
     printer: &Printer,
     client: Option<&Client>,
     args: &LintArgs,

@@ -9,7 +9,7 @@ use crate::fail::Outcome;
 use crate::output::{Table, build_wide_table, with_symbol};
 use crate::query::{all_nodes, all_plugins};
 
-pub async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let plugins = all_plugins(&ctx.client).await?;
     let nodes = nodes_for_table(ctx).await?;
     ctx.printer.print_list(
@@ -20,7 +20,7 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
 }
 
 /// The nodes that [`plugin_table`] needs; none if the output is no table.
-pub async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+pub(crate) async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
     if ctx.printer.is_table() {
         all_nodes(ctx).await
     } else {

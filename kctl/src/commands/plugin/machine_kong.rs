@@ -147,7 +147,7 @@ pub fn render_settings(settings: &BTreeMap<String, String>) -> String {
 
 /// Drops `work` when a signal arrives, which stops its temporary Kong. That Kong does not get the
 /// terminal's signals itself.
-pub async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;

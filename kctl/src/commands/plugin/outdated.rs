@@ -32,7 +32,7 @@ struct OutdatedPlugin {
     pinned: String,
 }
 
-pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
     if let Some(group) = &args.group {
         plugins.retain(|plugin| *group == plugin.group);

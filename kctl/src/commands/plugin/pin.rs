@@ -7,7 +7,7 @@ use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -> Outcome {
+pub(crate) async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -> Outcome {
     let request = PinRequest {
         version: version.unwrap_or_default(),
         ..build_request(args)
@@ -15,7 +15,7 @@ pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -
     send(ctx, request).await
 }
 
-pub async fn unpin(ctx: &CommandContext, args: PinArgs) -> Outcome {
+pub(crate) async fn unpin(ctx: &CommandContext, args: PinArgs) -> Outcome {
     let request = PinRequest {
         unpin: true,
         ..build_request(args)

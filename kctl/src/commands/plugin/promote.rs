@@ -26,7 +26,7 @@ use crate::fail::{CliError, Outcome};
 use crate::output::warn;
 use crate::query::{get_plugin, group_kongs, group_nodes, group_plugins};
 
-pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let wanted: Vec<_> = args
         .releases
         .iter()

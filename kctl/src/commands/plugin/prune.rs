@@ -19,7 +19,7 @@ use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Printer, build_table};
 
-pub async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;
     let has_both_or_neither = version.is_some() == args.keep.is_some();
     if has_both_or_neither {

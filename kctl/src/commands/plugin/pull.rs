@@ -29,7 +29,7 @@ struct PullOutput {
     install_options: Vec<String>,
 }
 
-pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let release = catalogue::find(ctx, &args.installed).await?;
     let package = release::download(&ctx.client, &release.digest, &release.version).await?;
     let (bytes, name) = pack::to_file(&package, PackFormat::Rock)?;

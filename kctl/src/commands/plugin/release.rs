@@ -9,7 +9,11 @@ use kctl_shared::suggestion::SuggestedCommand;
 use crate::client::{Api as _, ArtifactApi, Client};
 
 /// Downloads the release with this digest. An artifact carries no version, so the caller names it.
-pub async fn download(client: &Client, digest: &str, version: &str) -> Result<Package, Fault> {
+pub(crate) async fn download(
+    client: &Client,
+    digest: &str,
+    version: &str,
+) -> Result<Package, Fault> {
     let artifact = client.call(|channel| async move {
         let request = DownloadRequest {
             digest: digest.to_owned(),

@@ -28,7 +28,7 @@ use crate::output::fold;
 use crate::progress::show_warnings;
 
 /// Removes the plugins up to and including `step`.
-pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
     let example = suggest_command(&args, step);
     let (target, group) = parse_target(&args.target, &example)?;
 
@@ -88,7 +88,7 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
         .to_string()
 }
 
-pub async fn remove_batch(
+pub(crate) async fn remove_batch(
     ctx: &CommandContext,
     request: RemoveBatchRequest,
     target: &TargetArgs,

@@ -19,7 +19,7 @@ pub struct ListedRock {
     server: String,
 }
 
-pub async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let pattern = Requirement::any(&args.word);
     let mut rocks = servers.search(&pattern).await?;

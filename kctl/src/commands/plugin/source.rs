@@ -121,7 +121,7 @@ impl SourceArgs {
 }
 
 /// Runs a command that needs no cluster on its source, and writes the lock if it succeeds.
-pub async fn run_without_cluster(
+pub(crate) async fn run_without_cluster(
     args: &SourceArgs,
     kong: Option<KongTarget>,
     command: impl AsyncFnOnce(&Source) -> Outcome,
@@ -142,7 +142,7 @@ pub async fn run_without_cluster(
 
 /// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has
 /// to be written.
-pub async fn add_dependencies(
+pub(crate) async fn add_dependencies(
     fetched: &mut FetchedSources,
     plugins: &mut [Source],
     destination: &impl kctl_source::Destination,

@@ -39,7 +39,7 @@ use report::Report;
 use staged::Staged;
 use watch::Watcher;
 
-pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
     let input = Input::of(args)?;
     unless_interrupted(async {
         let trial = Trial {

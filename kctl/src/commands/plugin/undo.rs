@@ -12,7 +12,7 @@ use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(
         &args.target,
         &SuggestedCommand::new("plugin undo")

@@ -26,7 +26,7 @@ use crate::commands::config::apply;
 use crate::fail::{CliError, Outcome};
 use crate::query::{get_plugin, group_plugins};
 
-pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     if args.source.instance.is_some() || args.source.name.is_some() {
         let message = "an upgrade keeps the plugin's name, so it takes neither --as nor --name";
         return Err(CliError::usage(

@@ -9,7 +9,7 @@ use crate::cli::VersionsArgs;
 use crate::fail::Outcome;
 use crate::output::Printer;
 
-pub async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let wanted = Requirement::any(&args.name);
     let found = group_by_version(servers.find_all(&wanted).await?);

@@ -10,7 +10,7 @@ use crate::kong::node::Node;
 use crate::kong::proxy::LuaRequest;
 
 /// Lets the plugins' `api.lua` answer; `None` when none of them knows the path.
-pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
+pub(crate) async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
     let lua_request = LuaRequest::new(node, request, None).ok()?;
     let thread = node.engine.coroutine("api").ok()?;
     match drive(&thread, lua_request.table()).await {

@@ -45,7 +45,7 @@ fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
 }
 
 /// Runs a coroutine to its end, sleeping where it sleeps.
-pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
+pub(crate) async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let mut stop = step(thread, args);
     while let CoroutineStop::Sleeping(seconds) = stop {
         let seconds = seconds.clamp(0.0, MAX_SLEEP_SECS);

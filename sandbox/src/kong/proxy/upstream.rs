@@ -118,7 +118,7 @@ fn client(unix_socket: Option<&str>) -> reqwest::Result<reqwest::Client> {
 
 /// Sends the request and returns the upstream's response with a streaming body. If the upstream
 /// switches protocols, also returns the tunnel.
-pub async fn send(
+pub(crate) async fn send(
     incoming: Incoming,
     route_match: Option<&RouteMatch>,
     request: &LuaRequest,

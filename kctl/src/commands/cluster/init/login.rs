@@ -29,7 +29,10 @@ const NODE_TOKEN_USES: u32 = 100;
 
 /// Looks for a stored context whose token has administrator's rights at `url`, and returns its
 /// client. `certificates` are those of the member there.
-pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Option<Client>> {
+pub(crate) async fn find_admin_client(
+    url: &str,
+    certificates: &Material,
+) -> Outcome<Option<Client>> {
     let stored_contexts = context::load_file()?.contexts.into_values();
     for stored_context in stored_contexts {
         let has_url = stored_context
@@ -56,7 +59,7 @@ pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Op
 }
 
 /// Logs in with the token that the leader writes into its data directory for one login.
-pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
+pub(crate) async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
     let path = data_dir.join("admin-token");
     loop {
         // If the file is missing, create an empty one. The leader answers by writing a token there.

@@ -78,7 +78,11 @@ fn to_message(object: DeclaredObject) -> ComingObject {
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without
 /// their schemas.
-pub async fn check_without_schemas(ctx: &CommandContext, files: &Files, timing: Timing) -> Outcome {
+pub(crate) async fn check_without_schemas(
+    ctx: &CommandContext,
+    files: &Files,
+    timing: Timing,
+) -> Outcome {
     const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
         Code::CONFIG_REFERENCE_UNKNOWN,
         Code::CONFIG_REFERENCE_AMBIGUOUS,

@@ -33,7 +33,7 @@ pub enum Timing {
 ///
 /// # Errors
 /// What the leader would reject the installs for, such as `VERSION_CONFLICT`.
-pub async fn plan_installs(
+pub(crate) async fn plan_installs(
     ctx: &CommandContext,
     changes: &PluginChanges,
     timing: Timing,
@@ -186,7 +186,7 @@ fn version_conflict(install: &Install) -> Fault {
 
 /// # Errors
 /// What the leader would reject a removal for.
-pub async fn plan_removals(
+pub(crate) async fn plan_removals(
     ctx: &CommandContext,
     changes: &PluginChanges,
     timing: Timing,

@@ -185,7 +185,7 @@ pub fn build_reference(
 }
 
 /// The rock of an entry without a source: that of the installed plugin, else one with a usual name.
-pub async fn find_rock(
+pub(crate) async fn find_rock(
     entry: &PluginRequirement,
     installed_plugin: Option<&PluginView>,
     servers: &[String],

@@ -39,7 +39,7 @@ pub struct CheckedPlugin {
     pub signature: String,
 }
 
-pub async fn check(
+pub(crate) async fn check(
     ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
@@ -50,7 +50,7 @@ pub async fn check(
 }
 
 /// Gives each plugin its final files and version, prints its summary, and finds its signature.
-pub async fn prepare(
+pub(crate) async fn prepare(
     ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
@@ -91,7 +91,7 @@ pub async fn prepare(
 }
 
 /// Lints the plugins, and compares them with those of the target group.
-pub async fn check_for_group(
+pub(crate) async fn check_for_group(
     ctx: &CommandContext,
     candidates: Vec<Candidate>,
     options: &InstallOptions,
@@ -313,7 +313,10 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
 }
 
 /// The versions of Kong in the group; the newest known version if no node reports one.
-pub async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
+pub(crate) async fn find_kongs_to_lint_for(
+    ctx: &CommandContext,
+    group: &str,
+) -> Outcome<Vec<KnownKong>> {
     let mut kongs = group_kongs(ctx, group).await?;
     // Kongs of one release `line`, such as 3.9, with the same modules give the same findings.
     kongs.sort_by_key(|kong| kong.line);

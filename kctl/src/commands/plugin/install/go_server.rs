@@ -76,7 +76,7 @@ async fn complete_options(
 ///
 /// # Errors
 /// `PLUGIN_NOT_OURS` if the group's server has options that the release lacks.
-pub async fn ensure_options_are_kept(
+pub(crate) async fn ensure_options_are_kept(
     ctx: &CommandContext,
     package: &Package,
     request: &InstallRequest,
@@ -129,7 +129,7 @@ fn format_added_flags(own: &ServerOptions, completed: &ServerOptions) -> String 
 }
 
 /// Gives the package the options that it would inherit in an upgrade of the `installed` release.
-pub async fn inherit_options(
+pub(crate) async fn inherit_options(
     ctx: &CommandContext,
     package: Package,
     installed: &PluginView,

@@ -32,7 +32,7 @@ pub(super) async fn ensure_libraries_fit(
 }
 
 /// Leaves kctl's loaders out if the nodes have their own files, or run this release without them.
-pub async fn drop_unwanted_loaders(
+pub(crate) async fn drop_unwanted_loaders(
     ctx: &CommandContext,
     package: Package,
     request: &InstallRequest,

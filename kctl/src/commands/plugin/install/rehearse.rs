@@ -91,7 +91,7 @@ fn list_causes(views: &[OperationView]) -> impl Iterator<Item = (Code, &str)> {
         .filter(|(code, _)| *code != Code::BATCH_WENT_BACK)
 }
 
-pub async fn run(
+pub(crate) async fn run(
     ctx: &CommandContext,
     plugins: Vec<CheckedPlugin>,
     options: &InstallOptions,

@@ -19,7 +19,7 @@ pub struct ResolvedPlugin {
 
 /// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error
 /// that names this option.
-pub async fn resolve(
+pub(crate) async fn resolve(
     request: Request,
     destination: &impl Destination,
     single_plugin_option: Option<&str>,

@@ -53,7 +53,7 @@ impl<'a> ReleaseUse<'a> {
     }
 }
 
-pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     let group = args.cluster.group.as_deref();
     let name = args.source.name.as_deref();
     let mut plugins = all_plugins(&ctx.client).await?;

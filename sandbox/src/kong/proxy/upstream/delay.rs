@@ -26,7 +26,7 @@ fn endless_body() -> Body {
 }
 
 /// Answers a request to [`HOST`].
-pub async fn respond(query: &str) -> Response {
+pub(crate) async fn respond(query: &str) -> Response {
     let delay = query
         .split('&')
         .find_map(|pair| pair.strip_prefix("delay="))

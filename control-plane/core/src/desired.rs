@@ -88,8 +88,9 @@ fn add_group_state(
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, spec);
 
-    // Several operations may have a task for the node, which can take only one. `rev` lets the last
-    // plugin win a tie, because older members choose that one, and all must derive the same spec.
+    // Several operations may have a task for the node, which can take only one. A tie goes to the
+    // last plugin here, and to the first on a leaving node. Neither order may change, because
+    // members of the control plane with different versions must derive the same spec.
     spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
     // Without such a task, the node may search Kong for entities of the leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {

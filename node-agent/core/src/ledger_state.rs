@@ -148,6 +148,7 @@ impl LedgerState {
             .hint(format!("kctl node approve {}", spec.node)));
         }
 
+        // The epochs are equal from here on; only the messages show them.
         let new = (spec.epoch, spec.generation);
         let old = (current.epoch, current.generation);
         if is_older(spec, current) {
@@ -156,7 +157,7 @@ impl LedgerState {
                 format!("generation {new:?} is older than {old:?}"),
             ));
         }
-        if new == old && !has_same_content(spec, current) {
+        if spec.generation == current.generation && !has_same_content(spec, current) {
             return Err(Fault::new(
                 Code::SPEC_CONFLICT,
                 format!("generation {new:?} was received before with other content"),

@@ -77,8 +77,8 @@ impl KongSettings {
                 .unwrap_or_default()
                 .to_lowercase();
             if EDITED.contains(&key.as_str()) {
-                // These variables are in `moved` already, so a value that cannot move is an error.
-                // Kong accepts a list over several lines, as YAML's block scalars make them.
+                // Every plugin needs these settings edited, so the value must move. Join its lines:
+                // a variable may have several, as from a YAML block scalar, but kong.conf may not.
                 let line: String = value.lines().map(str::trim).collect();
                 conf = conf.with_value(&key, &line).map_err(to_fault)?;
             } else if may_be_changed_for_plugin(&key) {

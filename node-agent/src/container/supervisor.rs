@@ -57,15 +57,15 @@ pub struct Exit {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// No nginx master runs yet. The agent is not started, because it would assume that Kong is
+    /// Kong has no worker yet. The agent is not started, because it would assume that Kong is
     /// down and change the files that Kong is reading.
     Starting {
         /// When to warn about a slow start; `None` after the warning.
         warn_at: Option<Instant>,
     },
-    /// This stop signal arrived while no master ran.
+    /// This stop signal arrived before Kong had a worker, or after its master had ended.
     Cancelled(Signal),
-    /// The master has started, but may have ended since.
+    /// Kong has had a worker. Its master ran at `last_seen`, but may have ended since.
     Started { last_seen: Instant },
 }
 

@@ -46,7 +46,8 @@ impl Kong {
     /// Returns the plugins that need `kong migrations up`: those that get another release.
     ///
     /// A rollback is the exception. When a plugin goes from a fully migrated 1.0 to 2.0, this
-    /// records 1.0 as its *rollback target*. A later return to 1.0 then needs no migration.
+    /// records 1.0 as its *rollback target*. A later return to 1.0 then skips the command, because
+    /// the database has had all migrations of 1.0.
     fn choose_plugins_and_record_rollback_targets<'a>(
         &self,
         wanted: &'a WantedPlugins,

@@ -162,17 +162,17 @@ pub(super) fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
     }
 
     let mut one = BufReader::new(one);
-    let mut expected = Vec::new();
+    let mut other_piece = Vec::new();
     loop {
         let piece = one.fill_buf()?;
-        expected.resize(piece.len(), 0);
-        other.read_exact(&mut expected)?;
+        other_piece.resize(piece.len(), 0);
+        other.read_exact(&mut other_piece)?;
         if piece.is_empty() {
             return Ok(true);
         }
-        if piece != expected {
+        if piece != other_piece {
             return Ok(false);
         }
-        one.consume(expected.len());
+        one.consume(other_piece.len());
     }
 }

@@ -89,7 +89,7 @@ impl Kong {
             .await
             .map_err(Waiting)?;
 
-        // The same holds for Kong's other configurations, and its database must be up. To save
+        // Kong's database must be up, and no entity may use a plugin that the reload drops. To save
         // time, look meanwhile for a shortcut in place of `kong prepare`.
         let is_repair = wanted == before;
         let (replacement, preconditions) = tokio::join!(
@@ -99,7 +99,7 @@ impl Kong {
         preconditions.map_err(Waiting)?;
 
         // A reload reads the declarative file again, which must not change the running entities.
-        // This check is skipped if Kong's workers do not answer.
+        // This check is skipped if Kong's workers do not answer and the reload drops no plugin.
         let entities_check = self.check_reload_keeps_entities(&prepared, &wanted.unlisted);
         self.check_if_responsive(&prepared, &names, entities_check)
             .await
@@ -130,8 +130,8 @@ impl Kong {
         })
     }
 
-    /// If the workers hang, a change skips these checks, because its new release may fix the
-    /// workers. A repair brings no new release, so it waits for their answers.
+    /// These checks need answers from Kong's workers. A new release may fix workers that hang, so
+    /// it may go ahead without their answers. A repair brings no new release, and always waits.
     async fn check_database_and_used_plugins(
         &self,
         prepared: &KongEnv,

@@ -62,6 +62,7 @@ impl Kong {
 
         let is_unreachable =
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
+        // Crashing workers may break the connection before the agent gives up waiting.
         observation.is_unresponsive =
             gave_up || (is_unreachable && self.traffic.has_broken_workers());
         self.observe_loaded_plugins(prepared, root, observation);

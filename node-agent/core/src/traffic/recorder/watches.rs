@@ -22,7 +22,7 @@ use super::Recorder;
 use crate::reconcile::{DrainState, NodeObservation};
 use crate::traffic::tally::Tally;
 
-/// A watch that the spec asks for.
+/// A watch that should run now: the spec asks for it, and Kong runs its release.
 pub(super) struct DueWatch<'a> {
     grant: Grant,
     probes: &'a [Probe],
@@ -117,6 +117,7 @@ impl Recorder {
             {
                 probes_to_send.push((plugin, probes));
                 if probes.is_empty() {
+                    // There are no answers to wait for.
                     active.are_probes_due = false;
                 }
             }
@@ -200,7 +201,7 @@ impl Recorder {
 
     /// Stores the outcome of the probes in the plugin's watch.
     pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
-        // Stop looking for the probes in the log, so that no later request is taken for one.
+        // Stop subtracting probes from the traffic, so that no later request is taken for one.
         self.uncounted_probes = 0;
         let Some(active) = self.watches.get_mut(plugin) else {
             return;

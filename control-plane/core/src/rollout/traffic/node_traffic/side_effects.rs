@@ -24,7 +24,7 @@ const PEER_ERROR_DELAY_MS: u64 = 1_000;
 const AFTERMATH_MS: u64 = 15_000;
 
 /// The occurrences of an error that has not ended, on the leader's clock.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct ErrorSeries {
     first: Timestamp,
     latest: Timestamp,
@@ -60,7 +60,7 @@ impl NodeTraffic<'_> {
         }
 
         // The finding is clear only once every peer has had time to report the same error.
-        let began_at = self.series(error).unwrap_or_default().first.max(changed_at);
+        let began_at = self.series(error)?.first.max(changed_at);
         let due_on_peers = began_at.plus_ms(PEER_ERROR_DELAY_MS);
         let certainty = if peers.iter().all(|peer| peer.history.until >= due_on_peers) {
             Certainty::Clear

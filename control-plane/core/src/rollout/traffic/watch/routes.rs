@@ -18,7 +18,7 @@ use crate::rollout::traffic::verdict::routes::NodeRoutes;
 /// Enough requests on one route to raise the suspicion of drastic harm, which extends the watch.
 pub const ROUTE_REQUESTS: u64 = 12;
 /// A route that used to deny requests is watched until this many denials should have come.
-const MISSING_DENIALS: u64 = 4;
+const EXPECTED_DENIALS: u64 = 4;
 /// Older requests promise nothing.
 const PROMISING_MS: u64 = 120_000;
 /// Requests have stopped after this much silence, and after this multiple of their longest pause.
@@ -70,13 +70,13 @@ impl RouteWatch<'_> {
             return false;
         }
         let answers = self.count_answers(self.node.all);
-        let can_read_statuses = report.blind_spots.statuses.is_none();
-        let has_had_statuses = !self.node.all.spans.is_empty();
+        let will_come_in_time = report.blind_spots.statuses.is_none();
+        let will_come_eventually = will_come_in_time || !self.node.all.spans.is_empty();
         match self.length {
             // Wait beyond `WATCH_MS` for the first status, unless none can be expected.
-            WatchLength::Full if answers == 0 => has_had_statuses || can_read_statuses,
+            WatchLength::Full if answers == 0 => will_come_eventually,
             WatchLength::Full => answers < WATCH_REQUESTS && self.watched_ms < WATCH_MS,
-            WatchLength::Brief => answers == 0 && self.watched_ms < WATCH_MS && can_read_statuses,
+            WatchLength::Brief => answers == 0 && self.watched_ms < WATCH_MS && will_come_in_time,
         }
     }
 
@@ -125,11 +125,12 @@ impl RouteWatch<'_> {
             .filter(|span| changed_at.since(span.last) < ROUTE_WATCH_MS);
         let before: RouteCounts = recent.map(|span| span.counts).sum();
         let after = series.since(self.node.node_time(self.served_at));
-        if after.denials > 0 || u64::from(before.denials) < MISSING_DENIALS {
+        let denied_rarely = u64::from(before.denials) < EXPECTED_DENIALS;
+        if after.denials > 0 || denied_rarely {
             return false;
         }
         // For example, if one request in ten was denied, 40 requests should include 4 denials.
-        let enough = MISSING_DENIALS * before.answers() / u64::from(before.denials);
+        let enough = EXPECTED_DENIALS * before.answers() / u64::from(before.denials);
         self.lacks_requests(series, enough, ROUTE_WATCH_MS)
     }
 
@@ -185,7 +186,8 @@ impl Rhythm {
             start: last_request_at,
             ..Self::default()
         };
-        // Begin with an imaginary burst after the last request, so that the newest span counts.
+        // A span counts as new bursts if it begins `BURST_MS` before the last counted span. This
+        // initial value lets the newest span count.
         let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
             let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;

@@ -58,7 +58,7 @@ impl Installation {
         // Paths that may be inside Kong's tree.
         let mut clues = Vec::new();
         while let Some(file) = to_read.pop_front() {
-            let script_paths = paths_in_script(&file);
+            let script_paths = paths_used_by_script(&file);
             for path in script_paths.iter().filter(|path| is_executable(path)) {
                 if !executables.contains(path) && executables.len() < MAX_EXECUTABLES {
                     executables.push(path.clone());
@@ -197,7 +197,7 @@ pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
 /// The absolute paths that a script names, such as `/opt/bin/kong` in `exec /opt/bin/kong "$@"`.
 /// [`SYSTEM_TREE`] comes last, because a script can use it without naming it. Empty if `file` is no
 /// script.
-fn paths_in_script(file: &Path) -> Vec<PathBuf> {
+fn paths_used_by_script(file: &Path) -> Vec<PathBuf> {
     let mut head = Vec::new();
     // An unreadable file leaves `head` empty, and so counts as no script.
     let _unreadable =

@@ -248,10 +248,10 @@ impl Server {
             .user?;
         // If this process is root and another user owns the record, that user could have named any
         // account in it, even root. The server then runs as that owner instead.
-        let author = file.metadata().ok()?;
-        let is_less_privileged = Rights::new(author.uid(), author.gid()).drops_root();
-        if is_less_privileged {
-            return Some(Rights::of_owner((author.uid(), author.gid())).into());
+        let metadata = file.metadata().ok()?;
+        let is_owner_untrusted = Rights::new(metadata.uid(), metadata.gid()).drops_root();
+        if is_owner_untrusted {
+            return Some(Rights::of_owner((metadata.uid(), metadata.gid())).into());
         }
         Some(recorded_user)
     }

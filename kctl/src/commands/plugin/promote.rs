@@ -84,7 +84,7 @@ async fn prepare_candidate(
     // A plugin in Go must not lose the options that its server has in the target group.
     ensure_options_are_kept(ctx, &package, &options.request).await?;
 
-    let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
+    let shadow_warnings = collect_shadow_warnings(ctx, &source.group, &package).await?;
     // If the release replaces modules of Kong, its install in the source group has allowed that.
     // So the user need not repeat --allow-shadow.
     if !shadow_warnings.is_empty() {
@@ -241,7 +241,7 @@ async fn find_failed_rollout(
 }
 
 /// A warning for each module of the release that replaces one of a Kong of the group.
-async fn find_shadowed_modules(
+async fn collect_shadow_warnings(
     ctx: &CommandContext,
     group: &str,
     package: &Package,

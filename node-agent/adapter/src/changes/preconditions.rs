@@ -56,21 +56,23 @@ impl Kong {
     ) -> Result<(), Failure> {
         self.check_certificates(prepared).await?;
 
-        let database_check = async {
-            match self
-                .admin_api(prepared)
-                .or_else(|| self.status_api(prepared))
-            {
-                Some(api) => api.check_database().await,
-                None => Ok(()),
-            }
-        };
         let (database, in_use) = tokio::join!(
-            database_check,
+            self.check_database_by_any_api(prepared),
             self.check_used_plugins_are_listed(prepared, tree, names)
         );
         database?;
         in_use
+    }
+
+    /// Asks the Admin API, or else the Status API. Passes if Kong has neither.
+    async fn check_database_by_any_api(&self, prepared: &KongEnv) -> Result<(), Failure> {
+        let api = self
+            .admin_api(prepared)
+            .or_else(|| self.status_api(prepared));
+        match api {
+            Some(api) => api.check_database().await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and

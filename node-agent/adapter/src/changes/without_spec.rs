@@ -128,8 +128,9 @@ impl Kong {
         )?;
 
         let change = self.change_for(wanted);
-        let (conf, edited) = self.read_and_edit_conf(&change)?;
+        let (conf, preview) = self.read_and_edit_conf(&change)?;
+        let will_conf_change = preview != conf.text;
         self.write_conf_and_declarative_file(&change, wanted)?;
-        Ok(edited != conf.text)
+        Ok(will_conf_change)
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Loading that file replaces Kong's whole configuration. So every write takes four steps:
 //!
-//! 1. [`Kong::plan_declarative_edit`] checks that loading the new text changes only the edited
+//! 1. [`Kong::check_edited_text`] checks that loading the new text changes only the edited
 //!    entries.
 //! 2. The new text is posted to Kong.
 //! 3. The file is saved, if Kong has accepted the text.
@@ -124,22 +124,14 @@ impl Kong {
         )
     }
 
-    /// Returns the edited text of `file`, after checking that loading it changes only the entries
-    /// in `edit`. Returns `None` if there is nothing to load.
-    ///
-    /// `kong_differs` says that Kong runs other values than `edit` has. Then even an unchanged text
-    /// must be loaded.
-    async fn plan_declarative_edit(
+    /// Returns the text in `edited`, which `edit` has made of `file`, after checking that loading
+    /// it changes only the entries in `edit`.
+    async fn check_edited_text(
         &self,
         file: &DeclarativeFile,
         edit: &Edit,
-        kong_differs: bool,
-    ) -> Result<Option<String>, Failure> {
-        let edited = self.apply_edit(edit, &file.text);
-        if edited.as_ref() == Ok(&file.text) && !kong_differs {
-            return Ok(None);
-        }
-
+        edited: Result<String, DeclarativeError>,
+    ) -> Result<String, Failure> {
         // Compare the file with Kong even if the edit failed. An edit fails if its route is in Kong
         // but not in the file, and then the difference is the more helpful error.
         let text = edited.as_ref().unwrap_or(&file.text);
@@ -151,8 +143,7 @@ impl Kong {
             text,
         )
         .await?;
-        let text = edited.map_err(|reason| invalid(file.place(), reason))?;
-        Ok(Some(text))
+        edited.map_err(|reason| invalid(file.place(), reason))
     }
 
     /// Makes Kong load `text`, which `edit` has made of `file`. Returns the entries of `edit` that
@@ -233,15 +224,16 @@ impl Configurations for Kong {
     }
 
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
-        // Check even an edit that leaves the file unchanged.
-        let kong_differs = true;
-        self.plan_declarative_edit(&self.open_declarative_file()?, edit, kong_differs)
-            .await
-            .map(drop)
+        let file = self.open_declarative_file()?;
+        let edited = self.apply_edit(edit, &file.text);
+        self.check_edited_text(&file, edit, edited).await.map(drop)
     }
 
     /// Returns the entries of `edit` that Kong rejects, by id. If there are any, the file stays as
     /// it was.
+    ///
+    /// `kong_differs` says that Kong runs other values than `edit` has. Then even an unchanged text
+    /// must be loaded.
     async fn declare(
         &self,
         edit: &Edit,
@@ -257,14 +249,13 @@ impl Configurations for Kong {
         )?;
 
         let file = self.open_declarative_file()?;
-        let Some(text) = self
-            .plan_declarative_edit(&file, edit, kong_differs)
-            .await?
-        else {
+        let edited = self.apply_edit(edit, &file.text);
+        if edited.as_ref() == Ok(&file.text) && !kong_differs {
             // An earlier attempt may have ended between the load and the wait.
             self.wait_for_rebuild(&file.text).await;
             return Ok(BTreeMap::new());
-        };
+        }
+        let text = self.check_edited_text(&file, edit, edited).await?;
         // Write the text to a temporary file. `commit` below puts it in place.
         let staged = if text == file.text {
             None

@@ -85,6 +85,7 @@ impl Kong {
     /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
     /// unless the edit may have ended the use of a plugin.
     pub(super) fn carry_root_over(&self, edit: &Edit, former: &str, edited: &str) {
+        // `withdraw` has the configurations of plugins that are being removed.
         let removes_entries = !edit.delete.is_empty() || !edit.withdraw.is_empty();
         if removes_entries {
             return;

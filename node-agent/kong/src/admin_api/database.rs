@@ -161,11 +161,12 @@ impl AdminApi {
         let Some(database) = &self.database else {
             return Ok(());
         };
+        // The first branch usually answers at once. If it hangs, the second one finds out why.
         // Both branches only read, so cancelling the slower one is safe.
         tokio::select! {
             biased;
             result = self.update_outage_from_status(database) => result,
-            result = self.watch_for_hang(database) => result,
+            result = self.check_in_rounds(database) => result,
         }
     }
 
@@ -196,12 +197,12 @@ impl AdminApi {
             return request.await;
         };
         let asked_at = Instant::now();
-        let hang = self.wait_for_outage(database);
+        let outage_watch = self.wait_for_outage(database);
         // Only a GET is abandoned when the database hangs. Kong may still carry out a write.
         let response = tokio::select! {
             biased;
             response = request => response,
-            Some(outage) = hang, if method == Method::GET => return Err(outage),
+            Some(outage) = outage_watch, if method == Method::GET => return Err(outage),
         };
 
         // Blame the database only for these two failures, and only if it was down during the
@@ -226,8 +227,8 @@ impl AdminApi {
     async fn wait_for_outage(&self, database: &Database) -> Option<Failure> {
         // While the database hangs, `/status` still succeeds if Kong has a pooled connection left.
         // Each request uses one up, so keep asking.
-        // This is no busy loop, because each watch sleeps first.
-        while self.watch_for_hang(database).await.is_ok() {}
+        // This is no busy loop, because each check sleeps first.
+        while self.check_in_rounds(database).await.is_ok() {}
         database.last_outage.ongoing()
     }
 
@@ -241,13 +242,13 @@ impl AdminApi {
         Ok(())
     }
 
-    /// Detects a hanging database while another request waits for it.
+    /// Checks the database while another request waits for it. Fails if it refuses or hangs.
     ///
     /// Each round requests `/status`, which needs the database, and sends a simple request that
     /// does not. The first answer to `/status` decides. Without one, the database hangs once the
     /// simple request has been answered in [`HANG_ROUNDS`] rounds. Rounds without any answer do not
     /// count, so slow workers are not mistaken for an outage.
-    async fn watch_for_hang(&self, database: &Database) -> Result<(), Failure> {
+    async fn check_in_rounds(&self, database: &Database) -> Result<(), Failure> {
         // Wait first, so that a fast request costs nothing extra.
         sleep(ROUND_LENGTH).await;
 

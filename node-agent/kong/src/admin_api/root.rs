@@ -49,6 +49,7 @@ impl Root {
             // Kong may load the plugin only because of that keyword.
             return keeps_bundled;
         }
+        // Nothing in the list makes Kong load it, so a new list changes nothing.
         true
     }
 

@@ -90,9 +90,14 @@ impl<'a> ScratchKong<'a> {
         if dialect.can_inject_directives() {
             return false;
         }
-        // For an older Kong, the rewrite adds that check. But the rewrite needs `kong prepare`. Of
-        // these old versions, only those with `ReloadMethod::Reload` have that command.
-        dialect.reload_method == ReloadMethod::Reload
+        // For an older Kong, the rewrite adds that check, if it can run.
+        self.can_old_kong_prepare()
+    }
+
+    /// The rewrite needs `kong prepare`. Of the versions that cannot inject directives, only those
+    /// with [`ReloadMethod::Reload`] have that command.
+    fn can_old_kong_prepare(&self) -> bool {
+        self.launcher.dialect.reload_method == ReloadMethod::Reload
     }
 
     /// Renders an isolated configuration for nginx that listens on the entrance.

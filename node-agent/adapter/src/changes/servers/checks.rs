@@ -47,7 +47,7 @@ impl Kong {
                 &server,
                 &self.setting("lua_package_path").unwrap_or_default(),
             )?;
-            self.check_only_server(&server, edited).await?;
+            self.check_no_rival(&server, edited).await?;
             self.set_up_server(&server).await?;
             run_blocking(move || server.preflight()).await?;
         }
@@ -56,7 +56,7 @@ impl Kong {
 
     /// Checks that no server of the user has the same plugin, because Kong would use only one of
     /// them. `edited` is the kong.conf that Kong is about to load.
-    async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
+    async fn check_no_rival(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
         let dialect = self.dialect();
         let plugin = server.plugin.as_str();
         let conf = NodeConf::parse(edited, dialect.grammar)?;
@@ -208,12 +208,12 @@ impl Kong {
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
-        let Some(workers) = workers_user(tree) else {
+        let Some(kong_user) = workers_user(tree) else {
             return Ok(());
         };
         if !server
             .user()
-            .is_some_and(|server_user| workers.can_reach(&server_user))
+            .is_some_and(|server_user| kong_user.can_reach(&server_user))
         {
             return unusable("does not run as the user of Kong's workers");
         }

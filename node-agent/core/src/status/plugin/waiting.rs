@@ -44,7 +44,8 @@ impl PluginReport<'_> {
 
     /// Whether nothing is left to do, so that an earlier reason to wait is out of date.
     fn is_done(&self, staged: &BTreeSet<ReleaseRef>) -> bool {
-        if self.observed.rollback_due || self.is_repair_waiting() {
+        let must_undo_failed_reload = self.observed.rollback_due;
+        if must_undo_failed_reload || self.is_drift_repair_stuck() {
             return false;
         }
         // A placement identifies files on the node: a release's digest, and its install method.
@@ -53,8 +54,9 @@ impl PluginReport<'_> {
         self.runs_as_specified() && has_wanted_files
     }
 
-    /// Whether the running Kong needs a repair, which has had to wait more than once.
-    fn is_repair_waiting(&self) -> bool {
+    /// Whether the running Kong has drifted from a spec that it had reached, and the agent's tries
+    /// to bring it back have had to wait more than once in a row.
+    fn is_drift_repair_stuck(&self) -> bool {
         let keeps_waiting = self
             .attempts
             .repeated_wait(self.plugin, self.spec.grant)

@@ -188,7 +188,7 @@ pub struct RouteChange<'a> {
     /// From when answers count as the change's.
     pub from: Timestamp,
     pub peers: &'a [NodeRoutes<'a>],
-    /// When earlier changes were in effect that were rolled back or undone.
+    /// When earlier changes were in effect on `node` that were rolled back or undone.
     pub reverted: &'a [Range<Timestamp>],
 }
 
@@ -261,8 +261,8 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
         .ending_at(node.measured_at)
         .up_to(node.complete_until());
     let baseline = measure_baseline(history, at);
-    let is_busy = baseline.requests.saturating_mul(MAX_MEAN_PAUSE_MS) > baseline.ms;
-    if !is_busy {
+    let is_too_quiet = baseline.requests <= baseline.ms / MAX_MEAN_PAUSE_MS;
+    if is_too_quiet {
         return Vec::new();
     }
     // After a fix, requests that used to fail early meet other errors, which it has not caused.
@@ -270,6 +270,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
         return Vec::new();
     }
 
+    // `change.reverted` has only the periods of the changed node.
     let no_reverted_periods = &[];
     let timelines: Vec<_> = change
         .peers
@@ -285,17 +286,17 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
                 .up_to(peer.complete_until())
         })
         .collect();
-    let change = Change {
+    let as_node = Change {
         node: history,
         at,
         from,
         peers: &peers,
     };
-    let mut findings = Vec::from_iter(shares::find_server_errors(change));
+    let mut findings = Vec::from_iter(shares::find_server_errors(as_node));
     // Ignore 4xx that come on top of the usual requests, as those of a bot do. On a few routes, one
     // such client can outweigh all others, and the peers do not show it if it uses only this node.
-    if let Some(rejections) = shares::find_rejections(change)
-        && !shares::is_wave_of_bots(change)
+    if let Some(rejections) = shares::find_rejections(as_node)
+        && !shares::is_wave_of_bots(as_node)
     {
         findings.push(rejections);
     }

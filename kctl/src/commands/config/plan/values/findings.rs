@@ -33,24 +33,22 @@ impl Findings {
     /// Adds the problems to those that the comparison with Kong has found, except duplicates and
     /// those that cannot be judged yet.
     pub fn add_problems_to(&self, comparison: &mut ConfigComparison) {
-        let invalid_indexes: BTreeSet<_> = comparison
+        let is_request_valid = comparison.problems.is_empty();
+        let invalid_indexes: BTreeSet<u32> = comparison
             .problems
             .iter()
-            .map(|problem| problem.index)
+            .filter_map(|problem| problem.index)
             .collect();
-        let is_request_valid = invalid_indexes.is_empty();
         for problem in &self.problems {
-            let is_about_inherited_config = problem.index.is_none();
-            if is_about_inherited_config && !is_request_valid {
-                // This cannot be judged yet. Only a valid request shows which of the inherited
-                // configurations it replaces.
-                continue;
+            let should_add = match problem.index {
+                // The comparison's own problem for the same configuration has better advice.
+                Some(index) => !invalid_indexes.contains(&index),
+                // The configuration is inherited. Only a valid request shows if it is replaced.
+                None => is_request_valid,
+            };
+            if should_add {
+                comparison.problems.push(problem.clone());
             }
-            if invalid_indexes.contains(&problem.index) {
-                // The comparison's own problem for this configuration has better advice.
-                continue;
-            }
-            comparison.problems.push(problem.clone());
         }
     }
 
@@ -117,9 +115,10 @@ impl Findings {
         install: &Install,
         options: &InstallOptions,
     ) -> Outcome {
+        let no_protocols = &[];
         let bodies: Vec<_> = inherited
             .iter()
-            .map(|config| build_body(&config.config, &[]))
+            .map(|config| build_body(&config.config, no_protocols))
             .collect();
         let mut scopes_by_reason: BTreeMap<Rejection, Vec<&str>> = BTreeMap::new();
         for ((config, body), verdict) in inherited.iter().zip(&bodies).zip(schema.judge(&bodies)?) {

@@ -31,7 +31,7 @@ pub const MIN_ROUTE_ANSWERS: u64 = 3;
 /// A rise is drastic if the share grows by this much, as from 5% to 30%.
 pub const DRASTIC: f64 = 0.25;
 /// It is also drastic if the share without the symptom shrinks to this part, as from 20% to 5%.
-const DRASTIC_REMAINDER: f64 = DRASTIC;
+const DRASTIC_REMAINDER: f64 = 0.25;
 /// A rise is suspected if it is at most this likely by chance, over all routes together.
 const SUSPECT_CHANCE: f64 = 0.1;
 /// The same for a clear rise.
@@ -216,6 +216,7 @@ impl<'a> Evidence<'a> {
     fn is_clear(&self, comparisons: f64) -> bool {
         let spans = self.select_comparable_spans();
         let answers = sum(spans);
+        // Each route and each try could raise a false alarm, so they share the limit (Bonferroni).
         let max_chance = CLEAR_CHANCE / comparisons / self.count_tries();
         let is_beyond_chance = self.find_p_value(answers) <= max_chance;
         if !is_beyond_chance || !self.affects_usual_clients() {
@@ -259,6 +260,7 @@ impl<'a> Evidence<'a> {
         match self.symptom {
             Symptom::ServerErrors | Symptom::Rejections => self.since.successes == 0,
             Symptom::Admissions => self.since.denials == 0,
+            // Times are not counted by status, so test for as many slow answers as successes.
             Symptom::Slow { .. } => self.share(self.since).hits >= self.since.successes.into(),
         }
     }

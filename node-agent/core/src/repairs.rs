@@ -22,9 +22,9 @@ const CURED_AFTER_MS: u64 = 5 * 60_000;
 
 #[derive(Debug, Default)]
 pub struct Repairs {
-    /// Reloads since the node was last cured.
-    reloads: u64,
-    /// The gateway's count of reloads when the last repair began, until the next observation.
+    /// Reloads by repairs since the node was last cured, or got a new grant.
+    used_reloads: u64,
+    /// Kong's total of reloads when the last repair began, until the next observation.
     reloads_before_repair: Option<u64>,
     last_fault_at: Timestamp,
     /// Whether Kong lacked its database at the last observation.
@@ -65,7 +65,7 @@ impl Repairs {
 
         // A node without a fault needs no repair.
         let fault = fault?;
-        let has_reloads_left = self.reloads < MAX_RELOADS;
+        let has_reloads_left = self.used_reloads < MAX_RELOADS;
         let is_kong_running = observed.kong.facts.state == KongState::Running;
         // The limit protects requests, and a Kong that does not run serves none.
         if has_reloads_left || !is_kong_running {
@@ -83,7 +83,7 @@ impl Repairs {
         let has_new_grant = self.grant != grant;
         self.grant = grant;
         if has_new_grant || now.since(self.last_fault_at) > CURED_AFTER_MS {
-            self.reloads = 0;
+            self.used_reloads = 0;
         }
     }
 
@@ -103,7 +103,7 @@ impl Repairs {
             return;
         };
         if !has_just_lost_database {
-            self.reloads += kong.facts.reloads.saturating_sub(reloads_before);
+            self.used_reloads += kong.facts.reloads.saturating_sub(reloads_before);
         }
     }
 }
@@ -118,7 +118,8 @@ fn describe_fault(
         .plugins
         .iter()
         .find(|(plugin, desired)| reconcile::needs_repair(plugin, desired, observed));
-    let needs_repair = broken_plugin.is_some() || observed.rollback_due;
+    let must_undo_failed_reload = observed.rollback_due;
+    let needs_repair = broken_plugin.is_some() || must_undo_failed_reload;
     if !needs_repair {
         return None;
     }
@@ -126,7 +127,7 @@ fn describe_fault(
         return Some(failure.message);
     }
     let Some((plugin, _)) = broken_plugin else {
-        // Only the rollback is due.
+        // No plugin is broken, so the failed reload is the only fault.
         return Some("the previous configuration is not restored".into());
     };
     let were_files_changed = observed.tainted.contains(plugin);

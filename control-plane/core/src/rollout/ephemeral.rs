@@ -173,8 +173,8 @@ fn plan_node_expiry(
     record: &Node,
 ) -> Option<Command> {
     let ephemeral = record.ephemeral.as_ref()?;
-    // Count from the node's arrival at the earliest: the last report may come from a former node of
-    // the same name.
+    // `liveness` goes by the last report, which may come from a former node of the same name. So
+    // the silence must also be long enough when counted from this node's arrival.
     let silent_ms = now.since(fleet.last_seen(node).max(record.joined_at));
     let is_lost = fleet.liveness(node, now) == Liveness::Lost && silent_ms >= super::fleet::LOST_MS;
     if !is_lost {

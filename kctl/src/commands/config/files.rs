@@ -29,16 +29,18 @@ pub struct Files {
     pub lists_plugins: bool,
     /// The routes, services and consumers that the files define, and configure plugins for.
     pub objects: Vec<DeclaredObject>,
+    /// The configurations of `request`, in the same order, with their places in the files.
+    pub entries: Vec<LocatedEntry>,
+    pub env_values: EnvValues,
+    pub show_env_values: bool,
+
+    // The command updates the remaining fields as it goes, for its report.
     /// The installed plugins that the files do not list, and that kctl does not remove.
     pub unlisted: Vec<String>,
     /// The line to print after problems. It says what the command has changed so far.
     pub failure_note: &'static str,
     /// Writing the configurations is one step of a command that also changes plugins.
     pub is_one_step: bool,
-    /// The configurations of `request`, in the same order, with their places in the files.
-    pub entries: Vec<LocatedEntry>,
-    pub env_values: EnvValues,
-    pub show_env_values: bool,
 }
 
 impl Files {

@@ -91,7 +91,8 @@ impl Kong {
 
         let cli = self.cli(Some(&tree))?;
         let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
-        // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
+        // Ignore the exit status: Kong writes the files even if nginx then rejects them, which may
+        // be the fault to repair.
         scratch
             .run(
                 &cli,
@@ -146,12 +147,12 @@ impl Kong {
             return Ok(Environment::new());
         }
 
-        let managed_keys = self.changing_keys(text, wanted, prepared)?;
+        let changing_keys = self.changing_keys(text, wanted, prepared)?;
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
             timeout: self.limits.command,
-            managed_keys: &managed_keys,
+            managed_keys: &changing_keys,
         };
         let inferred = self
             .installation

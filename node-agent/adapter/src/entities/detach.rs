@@ -122,10 +122,8 @@ impl Kong {
         Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
-    /// Takes the `entities` of the latest scan, and does one of two things:
-    ///
-    /// - Before the deletion, it records what each data plane runs, and returns none of them.
-    /// - After the deletion, it returns the late data planes, which must not drop the plugin yet.
+    /// Returns the data planes that are late for the deletion of the plugin's entities. None can be
+    /// late while the latest scan still finds `entities`; such a call records what to compare with.
     ///
     /// It fails with `DATA_PLANE_BEHIND` while a write may still be on its way to them, which takes
     /// up to `push_time`.
@@ -139,14 +137,23 @@ impl Kong {
         if planes.is_empty() {
             return Ok(Vec::new());
         }
-        if !entities.is_empty() {
+        if entities.is_empty() {
+            self.check_deletion_had_time_to_arrive(plugin, &planes, push_time)?;
+            self.find_late_data_planes().await
+        } else {
             self.record_planes_before_deletion(plugin, entities, push_time)
                 .await?;
-            return Ok(Vec::new());
+            Ok(Vec::new())
         }
+    }
 
-        // The entities are gone. Give connected data planes time for the push before any of them
-        // counts as late. `record_unused` returns for how long the plugin has had no entities.
+    /// Gives connected data planes time for the push, before any of them counts as late.
+    fn check_deletion_had_time_to_arrive(
+        &self,
+        plugin: &PluginName,
+        planes: &[DataPlane],
+        push_time: Duration,
+    ) -> Result<(), Failure> {
         let unused_for = self.entities.detach_watches().record_unused(plugin);
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return Err(push_pending_failure(
@@ -154,7 +161,7 @@ impl Kong {
                 &format!("without {plugin}"),
             ));
         }
-        self.find_late_data_planes().await
+        Ok(())
     }
 
     /// Records the hash of each data plane's configuration. A data plane that still has this hash

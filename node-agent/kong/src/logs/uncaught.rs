@@ -29,6 +29,7 @@ const MIN_SCRUBBED_BYTES: usize = 3;
 const PLUGINS_DIR: &str = "kong/plugins/";
 /// How a message of Kong 3's timer library begins.
 const TIMER_PREFIX: &str = "[lua] job.lua:";
+/// An error with this name counts for every watched plugin, because any may have caused it.
 const UNKNOWN_PLUGIN: &str = "";
 const UNKNOWN_FILE_AND_LINE: (&str, u32) = ("", 0);
 
@@ -60,7 +61,8 @@ impl Module {
     }
 }
 
-/// The warning or error that a plugin logged with `kong.log`, if the entry is one.
+/// The warning or error that a plugin logged with `kong.log`, if the entry is one. Traffic samples
+/// list these apart from uncaught errors, but with the same fields.
 pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
     if entry.level < Level::Warn {
         return None;

@@ -48,11 +48,12 @@ impl Packages {
             };
             for extra in self.extras(plugin, &placement) {
                 let content = self.extra_digest(plugin, &placement, &extra);
-                // An extra conflicts with a different copy of it, or with a plugin's own directory.
-                let conflicting_plugin = match providers.get(&extra) {
-                    Some(first) if first.content != content => Some(first.plugin),
-                    _ => find_enclosing_plugin(wanted, &extra),
-                };
+                let owner_of_different_copy = providers
+                    .get(&extra)
+                    .filter(|first| first.content != content)
+                    .map(|first| first.plugin);
+                let conflicting_plugin =
+                    owner_of_different_copy.or_else(|| find_enclosing_plugin(wanted, &extra));
                 if let Some(other) = conflicting_plugin {
                     let message = format!(
                         "{plugin} and {other} both contain {extra}, but with different content"

@@ -54,7 +54,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
     let operation = operation_mut(state, id)?;
     // Without an approval, the policy would pause the operation again at once.
     if matches!(pause.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
-        approve_current_step(operation);
+        approve_step_unless_unverified(operation);
     }
     unpause(operation);
     Ok(())
@@ -98,7 +98,7 @@ pub(super) fn promote(
         ));
     }
     let operation = operation_mut(state, id)?;
-    approve_current_step(operation);
+    approve_step_unless_unverified(operation);
     unpause(operation);
     Ok(())
 }
@@ -128,16 +128,16 @@ fn is_wave_finished(operation: &Operation, wave: &Step) -> bool {
     may_have_new_pods || !wave.has_open_nodes()
 }
 
-/// Approves the current step, so that the operation continues after it. Does nothing if the wave's
-/// verified nodes have gone: their replacement needs its own bake and its own approval.
-fn approve_current_step(operation: &mut Operation) {
-    if !were_wave_nodes_replaced(operation) {
+/// Lets the operation continue after its current step. A wave that has lost its verified pods gets
+/// no approval, because their replacements need their own bake and their own approval.
+fn approve_step_unless_unverified(operation: &mut Operation) {
+    if !awaits_first_verified_pod(operation) {
         operation.interventions.promoted = Some(operation.cursor);
     }
 }
 
-/// Whether the current wave of an install has lost its verified pods, and waits for new ones.
-fn were_wave_nodes_replaced(operation: &Operation) -> bool {
+/// Whether the current step is a wave among pods that has no verified node, but may still get one.
+fn awaits_first_verified_pod(operation: &Operation) -> bool {
     let Some(step) = operation.current_step() else {
         return false;
     };
@@ -145,6 +145,7 @@ fn were_wave_nodes_replaced(operation: &Operation) -> bool {
     is_wave_among_pods && !step.has_verified_nodes() && step.has_open_nodes()
 }
 
+/// `churn` records the pods that have gone. It exists, even if empty, once any pod is involved.
 fn has_met_pods(operation: &Operation) -> bool {
     operation.churn.is_some()
 }

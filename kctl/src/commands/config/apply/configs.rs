@@ -2,6 +2,9 @@
 //!
 //! If the user has reviewed a plan, kctl must write no other changes. So the write can carry a
 //! *fingerprint*, which identifies the state of Kong that was compared with the files.
+//!
+//! A plugin is *deferred* if its schema was unknown before its install, so that the plan could not
+//! show its configurations.
 
 use kctl_shared::codes::Code;
 
@@ -59,7 +62,8 @@ pub(super) fn has_only_plugins(files: &Files) -> bool {
 enum Review {
     /// With `--yes` and without a saved plan, the user has reviewed nothing.
     Skipped,
-    /// The plan has shown them all. `fingerprint` is that of Kong after the installs.
+    /// The plan has shown them all, except those of deferred plugins. `fingerprint` is that of Kong
+    /// after the installs.
     StillValid { fingerprint: String },
     /// A change is due that the plan has not shown.
     Outdated,
@@ -82,8 +86,7 @@ pub(super) async fn write_planned_configs(
     };
     let fingerprint = match check_review(ctx, &files, plan, args).await? {
         Review::StillValid { fingerprint } => {
-            // The plan could not show the configurations of `deferred` plugins, whose schemas were
-            // unknown before the install. Only these need a second confirmation.
+            // Only the configurations of deferred plugins need a second confirmation.
             if plan.deferred.is_empty() {
                 flow.yes = true;
             }

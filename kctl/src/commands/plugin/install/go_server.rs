@@ -54,7 +54,7 @@ async fn complete_options(
         .iter()
         .find(|view| view.name == package.plugin.as_str())
     {
-        let installed = read_installed(ctx, view, &options).await?;
+        let installed = download_options(ctx, view, &options).await?;
         // Only overrides such as `--priority` are inherited. An option from the old release's own
         // sources is lost, unless the new sources set it too.
         options.inherit(&installed);
@@ -138,13 +138,13 @@ pub(crate) async fn inherit_options(
         return Ok(package);
     }
     let mut options = ServerOptions::of(&package);
-    let installed = read_installed(ctx, installed, &options).await?;
-    options.inherit(&installed);
+    let installed_options = download_options(ctx, installed, &options).await?;
+    options.inherit(&installed_options);
     options.apply(package)
 }
 
 /// The server options of the installed release. `new` has those of the release that replaces it.
-async fn read_installed(
+async fn download_options(
     ctx: &CommandContext,
     view: &PluginView,
     new: &ServerOptions,
@@ -165,6 +165,7 @@ async fn read_installed(
     }
 }
 
+/// Warns of each option and data file that the `installed` release has and the `new` one lacks.
 fn warn_of_losses(view: &PluginView, installed: &ServerOptions, new: &ServerOptions) {
     let mut losses = Vec::new();
     if let Some(priority) = installed.priority

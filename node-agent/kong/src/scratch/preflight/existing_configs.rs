@@ -40,7 +40,8 @@ pub struct ExistingConfigs {
     pub node_api: Option<AdminApi>,
     /// These fields have a value, so they are not missing if the new release requires them.
     pub hidden: HiddenFields,
-    /// An entity is known to have a value that the new release has no field for.
+    /// An entity is known to have a value that the new release has no field for, and kctl may not
+    /// drop it. The caller then leaves it in the declarative file, so that Kong rejects the change.
     pub has_unknown_fields: bool,
 }
 

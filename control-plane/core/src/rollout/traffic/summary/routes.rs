@@ -23,9 +23,9 @@ use crate::state::model::ClusterState;
 #[derive(Default)]
 pub(super) struct RouteCoverage<'a> {
     route_count: u32,
-    /// The certain requests since the change.
-    since: RouteCounts,
-    /// The routes that have had requests since the change.
+    /// The certain requests since the change, including those of routes that a report omits.
+    certain_total: RouteCounts,
+    /// The reported routes that have had requests since the change.
     visited: BTreeMap<RouteKey, VisitedRoute<'a>>,
     /// Some agent has more routes than its report can list.
     omits_routes: bool,
@@ -68,7 +68,7 @@ impl<'a> RouteCoverage<'a> {
         // From `served_at` on, all workers have the change. The series use the node's clock.
         let start = routes.node_time(node.served_at);
         self.route_count = self.route_count.max(watched.route_count);
-        self.since += watched.total.since(start);
+        self.certain_total += watched.total.since(start);
         self.omits_routes |= watched.omits_routes;
 
         self.may_lack_requests |= routes.report.are_statuses_delayed;
@@ -112,7 +112,7 @@ impl<'a> RouteCoverage<'a> {
     }
 
     pub fn has_certain_requests(&self) -> bool {
-        self.since.answers() > 0
+        self.certain_total.answers() > 0
     }
 
     /// Whether the routes have surely had no request. A silent steady route may have hanging ones.
@@ -135,7 +135,7 @@ impl<'a> RouteCoverage<'a> {
     pub fn describe_requests(&self) -> Vec<String> {
         let mut clauses = Vec::new();
         if self.has_certain_requests() {
-            let requests = count(self.since.answers(), "request");
+            let requests = count(self.certain_total.answers(), "request");
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
             if let Some(outcome) = self.describe_outcome() {
                 clause += &format!(", {outcome}");
@@ -203,7 +203,8 @@ impl<'a> RouteCoverage<'a> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
         }
-        let errors = u64::from(self.since.client_errors) + u64::from(self.since.server_errors);
+        let since = self.certain_total;
+        let errors = u64::from(since.client_errors) + u64::from(since.server_errors);
         let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
         let has_new_errors = self.certain_routes().any(VisitedRoute::has_new_errors);
         Some(if before.answers() == 0 {
@@ -213,7 +214,7 @@ impl<'a> RouteCoverage<'a> {
             format!("{errors} with 4xx or 5xx, no clear rise")
         } else if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()
-        } else if self.since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
+        } else if since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
             // Rare denials (401 and 403) may be missing by chance, or because the release lets
             // everybody in. So only state the numbers.
             format!(
@@ -221,7 +222,7 @@ impl<'a> RouteCoverage<'a> {
                 before.denials,
                 before.answers()
             )
-        } else if self.since.successes == 0 {
+        } else if since.successes == 0 {
             // Such requests may have ended before they reached the plugin's work.
             "without a success, as before".to_owned()
         } else {
@@ -231,6 +232,7 @@ impl<'a> RouteCoverage<'a> {
 
     /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
     fn have_errors_risen(&self, before: RouteCounts) -> bool {
+        // Only reported routes have a `before`, so `certain_total` is not comparable with it.
         let since: RouteCounts = self.certain_routes().map(|route| route.since).sum();
         let has_risen = |errors_since: u32, errors_before: u32| {
             let base = Share::new(errors_before.into(), before.answers());
@@ -265,7 +267,7 @@ impl<'a> RouteCoverage<'a> {
 }
 
 impl VisitedRoute<'_> {
-    /// Whether it has 5xx, or many 4xx, and had none before.
+    /// Whether it has 5xx, or at least a quarter (`DRASTIC`) of 4xx, and had none before.
     fn has_new_errors(&self) -> bool {
         let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
         (self.before.server_errors == 0 && self.since.server_errors > 0)

@@ -101,9 +101,10 @@ impl Evidence<'_> {
         if self.has_admitted_lately(self.subject) {
             return self.have_denials_replaced_successes();
         }
-        // The route denied everybody. It was broken if it had worked earlier, or if the other
-        // routes of the change had no successes either.
-        self.has_ever_admitted() || !self.has_admitted_lately(Subject::Total)
+        // The route denied everybody. That looks intended only if it has always done so, while
+        // the former release admitted clients on its other routes.
+        let was_closed = !self.has_ever_admitted() && self.has_admitted_lately(Subject::Total);
+        !was_closed
     }
 
     /// Whether the route had any success before the change, except under a reverted change.
@@ -129,7 +130,7 @@ impl Evidence<'_> {
     }
 
     /// Whether the former release let requests through, judged by this node's latest answers before
-    /// the change.
+    /// the change, and checked against what its peers have answered since.
     fn has_admitted_lately(&self, subject: Subject) -> bool {
         let RouteChange {
             node, at, reverted, ..
@@ -142,8 +143,8 @@ impl Evidence<'_> {
             return false;
         }
 
-        // Peers can refute that by having no success at all. Their successes prove nothing, because
-        // in the last wave they have the new release too.
+        // The successes were stray after all if the peers have none. Successes of peers prove
+        // nothing: in the last wave they have the new release too.
         let on_peers = self.sum_peer_answers_after_change(subject);
         // The peers need as many answers as this node had, but `STRAY_ONE_IN` are always enough.
         let min_answers = latest.answers().min(STRAY_ONE_IN);
@@ -219,9 +220,11 @@ impl Evidence<'_> {
     /// For how long the node has served requests since the change.
     fn measure_served_ms(&self) -> u64 {
         let node = self.change.node;
-        let (_, later) = node.all.split_at(node.node_time(self.change.from));
-        later
-            .last()
-            .map_or(0, |newest| newest.last.since(later[0].first))
+        let in_effect_from = node.node_time(self.change.from);
+        let (_, spans_since) = node.all.split_at(in_effect_from);
+        match (spans_since.first(), spans_since.last()) {
+            (Some(oldest), Some(newest)) => newest.last.since(oldest.first),
+            _ => 0,
+        }
     }
 }

@@ -4,8 +4,8 @@
 //! agent's loop executes the first action, observes, and calls this again.
 //!
 //! The *spec* is the desired state from the leader. A plugin is *listed* if Kong's `plugins`
-//! setting names it. The *proven* list is the last one that Kong was seen to run. A *link
-//! directory* has links to the files of one such list.
+//! setting names it. The *proven* list is the last one that Kong was seen to run, plus the changes
+//! of `Arrange` since then. A *link directory* has links to the files of one such list.
 //!
 //! A change takes these actions, in this order:
 //!
@@ -62,7 +62,8 @@ pub fn reconcile(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    if observed.rollback_due {
+    let must_undo_failed_reload = observed.rollback_due;
+    if must_undo_failed_reload {
         plan_rollback(spec, observed, attempts, now)
     } else {
         plan_actions(spec, observed, attempts, now)
@@ -131,10 +132,8 @@ fn plan_actions(
 /// Whether Kong now runs the list that `Arrange` put into kong.conf while it was down.
 fn has_started_with_arranged_list(observed: &NodeObservation) -> bool {
     let is_running = observed.kong.facts.state == KongState::Running;
-    // While that start is awaited, `observed.proven` already has the arranged releases, and
-    // `proof_holds` tells whether Kong matches them.
-    let runs_expected_list = is_running && observed.proof_holds;
-    observed.next_start.is_awaited() && runs_expected_list
+    let matches_proven_list = observed.proof_holds;
+    observed.next_start.is_awaited() && is_running && matches_proven_list
 }
 
 /// Decides for each plugin, and combines the decisions into one ordered list of actions.

@@ -43,8 +43,9 @@ pub(crate) async fn wait_and_print(
     }
 
     report.revision = Some(revision);
-    let plugins_missing_from_files = report.describe_unlisted();
-    show_warnings(flow.progress, &plugins_missing_from_files);
+    // Warn of installed plugins that the user's files do not list.
+    let warning = report.describe_unlisted();
+    show_warnings(flow.progress, &warning);
     let name = format!("config/{revision}");
     if flow.detach {
         return ctx.printer.print_report(&inline_json(&report), &name, || {

@@ -74,6 +74,7 @@ pub(crate) async fn roll_out(
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
     if options.request.rehearse {
+        // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
         return rehearse::run(ctx, plugins, options).await;
     }
     roll_out_checked(ctx, &plugins, lock, options).await

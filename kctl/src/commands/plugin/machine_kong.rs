@@ -113,10 +113,10 @@ pub fn create_work_dir() -> io::Result<TempDir> {
 }
 
 fn describe_as_node(bin: PathBuf, work_dir: &Path) -> KongConfig {
+    let may_run_as_this_user = !must_drop_root_for(&bin);
     KongConfig {
-        // With `starts_kong`, Kong's commands run as the user of this process. Root must not do
-        // that if Kong normally runs as another user.
-        starts_kong: !must_drop_root_for(&bin),
+        // The adapter runs Kong's commands as the user of the process that starts Kong.
+        starts_kong: may_run_as_this_user,
         bin,
         conf: work_dir.join("kong.conf"),
         prefix: work_dir.join("prefix"),
@@ -172,7 +172,8 @@ fn must_drop_root_for(bin: &Path) -> bool {
         let is_user_known = identity.source != Source::Guess;
         identity.rights.drops_root() && is_user_known
     };
-    process::prefixes()
+    let prefixes_of_running_kongs = process::prefixes();
+    prefixes_of_running_kongs
         .into_iter()
         .chain([locate::DEFAULT_PREFIX.into()])
         .any(drops_root_in)

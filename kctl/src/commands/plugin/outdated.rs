@@ -96,6 +96,8 @@ pub(super) async fn find_origin(
     Ok(origin)
 }
 
+/// Guesses the rock, such as `kong-plugin-NAME`. Anyone may publish that name on the public server,
+/// so for an installed plugin that server counts only if the command line names it.
 async fn find_rock_by_name(name: &str, servers: &mut Servers) -> Result<RockOrigin, Fault> {
     let is_installed = true;
     let rock = servers.find_rock_for_plugin(name, is_installed).await?;

@@ -83,6 +83,7 @@ async fn delete(
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
         outcome => outcome?,
     };
+    // The response covers only `only_digests`, so add the releases that the preview has kept.
     response.needed.extend(preview.needed);
 
     // After such a retry, the response is empty. So look up what the first attempt has deleted.

@@ -73,7 +73,7 @@ impl Kong {
         let Some(new_schema) = schema_in(wanted) else {
             return;
         };
-        // Unlike `running_plugins`, this takes the last proof even if the workers have changed.
+        // The schema of the release that Kong was last verified to run, even if Kong is down now.
         let running_schema = self
             .state_file
             .snapshot()
@@ -85,19 +85,18 @@ impl Kong {
         }
 
         for entity in &mut configs.entities {
-            let mut body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            let Some(Value::Object(config)) = body.get_mut("config") else {
+            let mut draft: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+            let Some(Value::Object(config)) = draft.get_mut("config") else {
                 continue;
             };
             let may_drop = check.may_drop_values
                 || loses_only_defaults(config, running_schema.as_ref(), &new_schema);
-            // This edits only the parsed `body`. The entity gets it below, if it may lose values.
             let removed_values = fit(&new_schema, config);
             if removed_values.is_empty() {
                 continue;
             }
             if may_drop {
-                entity.body = body.to_string();
+                entity.body = draft.to_string();
             } else {
                 configs.has_unknown_fields = true;
             }

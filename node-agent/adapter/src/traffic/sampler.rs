@@ -9,6 +9,7 @@
 mod lua_files;
 
 use std::path::Path;
+use std::time::SystemTime;
 
 use kctl_agent_core::gateway::{ServerExit, TrafficSample};
 use kctl_kong::conf::kong_env::KongEnv;
@@ -98,7 +99,6 @@ impl Sampler {
         let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
 
         let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
-        // A stream proxy logs its sessions to the same file by default, so it needs that log too.
         let choice = if has_proxy(prepared) {
             access_log::choose_readable(prefix, |key| prepared.get(key), is_readable)
         } else {
@@ -213,8 +213,7 @@ impl Sampler {
     /// The latest exit of each server that has had one since the last sample. A server restarts at
     /// most once a second.
     fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
-        // The conversion to clock ticks and back gives a `Timestamp` that is not in the future.
-        let prepared_at = process::time_of(process::ticks_of(prepared.modified));
+        let prepared_at = clamp_to_now(prepared.modified);
         let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
 
         let mut new_exits = Vec::new();
@@ -258,6 +257,12 @@ impl Sampler {
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
     }
+}
+
+/// Returns `time`, or the present if the clock was set back past it.
+fn clamp_to_now(time: SystemTime) -> Timestamp {
+    let ticks_up_to_now = process::ticks_of(time);
+    process::time_of(ticks_up_to_now)
 }
 
 /// The route of a response in the access log.

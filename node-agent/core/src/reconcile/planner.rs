@@ -106,6 +106,7 @@ impl PluginPlanner<'_> {
 
         let release = self.spec.preflight.as_ref()?;
         let level = preflight_level(self.spec);
+        // A pass under an earlier grant does not count: the configurations may have changed since.
         if self
             .attempts
             .has_passed_under_grant(plugin, grant, release, level)
@@ -200,12 +201,12 @@ impl PluginPlanner<'_> {
     /// added. Kong rejects any `plugins` setting that lacks a configured plugin.
     pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
-        let is_in_use = kong
+        let has_configurations = kong
             .enabled_in_cluster
             .as_ref()
             .is_some_and(|used| used.contains(self.plugin.as_str()));
         let is_unlisted = self.spec.enabled.is_some() && !self.is_named_in(&kong.conf_plugins);
-        is_in_use && is_unlisted && self.is_ready_for_reload()
+        has_configurations && is_unlisted && self.is_ready_for_reload()
     }
 
     /// Whether only the reload is missing. A pause between retries does not count as an obstacle.

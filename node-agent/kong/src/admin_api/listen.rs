@@ -49,6 +49,7 @@ impl Server {
                 item.to_owned()
             }
         });
+        // An nginx directive that is injected through kong.conf may add another certificate.
         let injected = setting(&format!("nginx_{name}_ssl_certificate")).map(str::to_owned);
         files
             .chain(injected)
@@ -201,13 +202,13 @@ impl Endpoint {
         }
         if self.is_encrypted() {
             // With a server name, any certificate is accepted; see `for_host`.
-            let files = match self.server_name {
+            let pinned_certificates = match self.server_name {
                 Some(_) => None,
                 None => self.certificates.as_deref(),
             };
             builder = builder.tls_backend_preconfigured(tls::config(
                 self.address,
-                files,
+                pinned_certificates,
                 client_certificate,
             )?);
         }

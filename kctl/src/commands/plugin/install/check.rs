@@ -81,6 +81,7 @@ pub(crate) async fn prepare(
             .map_err(|error| {
                 go_server::explain_signature_error(error, &options_in_sources, package)
             })?;
+        // This may add a suffix to the version. The signature names only the plugin and its digest.
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         candidates.push(Candidate { loaded, signature });
     }

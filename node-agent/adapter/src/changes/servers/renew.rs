@@ -53,6 +53,7 @@ impl Kong {
         }
         self.check_in_lua_dir(&current)?;
         let tree = self.running_processes()?;
+        // The locks tell other processes that successors are being set up.
         let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
 
         let renewals = current.iter().cloned().map(|server| {
@@ -78,9 +79,10 @@ impl Kong {
 
         // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
         // only those that no present worker uses: `renew` has reserved them for later workers.
+        let only_future_workers = Clients::forked_after(&tree);
         let without_present_clients = next
             .iter()
-            .filter(|server| server.clients() == Clients::forked_after(&tree));
+            .filter(|server| server.clients() == only_future_workers);
         self.move_servers_before_reload(without_present_clients.cloned().collect(), tree.master)
             .await?;
         Ok(next)

@@ -34,7 +34,8 @@ impl Recorder {
         // Of the errors that plugins log themselves, keep only those that still occur.
         self.logged.retain(|line| line.ongoing.is_some());
 
-        self.is_report_urgent |= self.routes.has_news();
+        let have_routes_changed_beyond_counts = self.routes.has_news();
+        self.is_report_urgent |= have_routes_changed_beyond_counts;
         let report = self.build_report(now);
         let is_due = self.is_report_due(&report, now);
         if is_due {
@@ -81,10 +82,12 @@ impl Recorder {
 
         // With `abs_diff`, reports continue after the clock was set back.
         let has_interval_passed = now.0.abs_diff(reported_at.0) >= self.report_interval_ms(now);
-        let may_have_requests = self.is_active(now) || self.routes.is_awaited(now);
-        let has_new_counts =
-            may_have_requests || last.errors != report.errors || last.watches != report.watches;
-        if has_new_counts && has_interval_passed {
+        let has_recent_traffic = self.is_active(now);
+        let leader_awaits_requests = self.routes.is_awaited(now);
+        let have_counts_changed = last.errors != report.errors || last.watches != report.watches;
+        let needs_regular_reports =
+            has_recent_traffic || leader_awaits_requests || have_counts_changed;
+        if needs_regular_reports && has_interval_passed {
             return true;
         }
         without_counts(last) != without_counts(report)

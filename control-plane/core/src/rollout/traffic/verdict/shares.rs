@@ -62,25 +62,30 @@ pub(super) const BOTS_MIN_SUCCESS_RATE: f64 = 0.75;
 /// The same for the last seconds, where a collapse shows first. So short a window varies more.
 const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 
-/// Finds a rise of 5xx, and tells whether it comes from Kong itself or from upstreams.
+/// Finds a rise of 5xx. Clients see all 5xx alike, so the finding describes the total if that rose.
+/// Kong's own 5xx tell the kind of harm, which matters because an outage can cause upstream errors.
 pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
     let kong_rise = find_rise(change, ErrorClass::Kong5xx);
-    let kong_certainty = kong_rise.as_ref().map(|rise| rise.certainty);
-    // Report the rise of all 5xx. If the total has not risen, Kong's own 5xx still may have.
-    let Rise { certainty, figures } = find_rise(change, ErrorClass::All5xx).or(kong_rise)?;
-
-    // Blame Kong if its own 5xx alone are clear, or lead to the same result as all 5xx.
-    let harm = match kong_certainty {
-        Some(Certainty::Clear) => Harm::ServerErrors,
-        Some(of_kong_alone) if of_kong_alone == certainty => Harm::ServerErrors,
-        _ => Harm::UpstreamErrors,
+    let total_rise = find_rise(change, ErrorClass::All5xx);
+    let (harm, rise) = match (total_rise, kong_rise) {
+        (Some(total), Some(kong)) if is_due_to_kong(&total, &kong) => (Harm::ServerErrors, total),
+        (Some(total), _) => (Harm::UpstreamErrors, total),
+        // The upstreams' 5xx can hide a rise of Kong's own in the total.
+        (None, Some(kong)) => (Harm::ServerErrors, kong),
+        (None, None) => return None,
     };
     Some(Finding {
         harm,
-        certainty,
+        certainty: rise.certainty,
         patience: Patience::OfNode,
-        figures,
+        figures: rise.figures,
     })
+}
+
+/// Whether the verdict on the `total` needs no 5xx of upstreams: without them, it is the same or
+/// even clear.
+fn is_due_to_kong(total: &Rise, kong_alone: &Rise) -> bool {
+    kong_alone.certainty == total.certainty || kong_alone.certainty == Certainty::Clear
 }
 
 /// Finds a rise of 4xx in place of successes.
@@ -303,5 +308,6 @@ pub(super) fn is_wave_of_bots(change: Change<'_>) -> bool {
 
 /// Divides the rate of `count` in `window` by its rate in `baseline`; 1 means unchanged.
 fn compare_rates(window: Counts, baseline: Counts, count: fn(&Counts) -> u64) -> f64 {
+    // (a / a_ms) / (b / b_ms), rearranged so that only one divisor can be zero.
     (count(&window) * baseline.ms) as f64 / (count(&baseline) * window.ms).max(1) as f64
 }

@@ -87,8 +87,8 @@ impl Launch<'_> {
     async fn run(self) -> Result<RehearsalKong, Failure> {
         let launcher = &self.rehearser.launcher;
         let settings = Settings::new(launcher, &self.setup.conf)?;
-        let config = self.write_files(&settings)?;
         let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
+        let config = self.write_files(&settings, &unserved_plugins)?;
         let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
         let workers_rights = kong.prepare(&settings).await?;
 
@@ -144,7 +144,11 @@ impl Launch<'_> {
     }
 
     /// Writes the observer and the declarative file, and returns the settings that load them.
-    fn write_files(&self, settings: &Settings) -> Result<ScratchConfig, Failure> {
+    fn write_files(
+        &self,
+        settings: &Settings,
+        unserved_plugins: &[String],
+    ) -> Result<ScratchConfig, Failure> {
         let observer = ObserverSetup {
             ruleset: self.seal.as_deref().map(Seal::ruleset),
             reload_mark: &self.path(RELOAD_MARK),
@@ -158,8 +162,7 @@ impl Launch<'_> {
 
         let servers = self.server_settings();
         let mut document = self.setup.document.clone();
-        let unserved = settings.find_unserved_plugins(&servers);
-        remove_plugin_entities(&mut document, &unserved);
+        remove_plugin_entities(&mut document, unserved_plugins);
         let file = self
             .scratch
             .write("kong.json", document.to_string().as_bytes())?;
@@ -181,6 +184,7 @@ impl Launch<'_> {
         observer: &Observer,
         kong: &ScratchKong<'_>,
     ) -> Result<Option<i32>, Failure> {
+        // Ask for the calls of plugins outside of requests, such as those during the start.
         let trace = observer
             .control(&Instructions::for_background(), WORKER_START_LIMIT)
             .await;
@@ -196,10 +200,9 @@ impl Launch<'_> {
         let no_answer = || Failure::new(Code::PREFLIGHT_FAILED, "the scratch Kong does not answer");
         match trace {
             Ok(trace) => Ok(Some(trace.worker)),
-            // The seal may be the cause. `RehearsalKong::start` reports this error as such.
-            Err(_) if was_denied_network(self.seal.as_deref()) => Err(no_answer()),
             // A plugin hangs or crashes the worker. Go on, so that the first request records that.
-            Err(Answer::TimedOut) => Ok(None),
+            // If the seal may be the cause, fail instead: `RehearsalKong::start` then reports it.
+            Err(Answer::TimedOut) if !was_denied_network(self.seal.as_deref()) => Ok(None),
             Err(_) => Err(no_answer()),
         }
     }

@@ -161,7 +161,7 @@ pub async fn prepare_node(
         // not delete them.
         stale_sockets::remove_all(&kong_config.prefix).await;
     }
-    // Change nothing else while an agent or Kong runs.
+    // A running agent holds the lock. Change nothing else while it runs, or while Kong does.
     let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
             return check_beside_agent(config).map(BootOutcome::unchanged);

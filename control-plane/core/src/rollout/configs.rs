@@ -125,7 +125,8 @@ fn plan_writing(
 
 /// Whether the leader cannot know what the node does. It may then write until its lease expires.
 fn is_out_of_touch(state: &ClusterState, fleet: &Fleet, now: Timestamp, node: &NodeId) -> bool {
-    // This counts even for a live node, which may have renewed its lease just as it was marked.
+    // The state marks an ephemeral node that has gone silent. The mark counts even if the node is
+    // live again, because it may have renewed its lease just as the mark was set.
     let is_marked_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
     is_marked_silent || fleet.liveness(node, now) != Liveness::Live
 }
@@ -237,7 +238,7 @@ pub fn is_comparing(
 /// Whether the agent has work left that it will do without help.
 fn is_making_progress(report: &ConfigReport) -> bool {
     match &report.waiting {
-        // An agent that has just started gets its lease with the first heartbeat.
+        // Only a missing lease needs no help: a new agent gets one with its first heartbeat.
         Some(obstacle) => obstacle.code == Code::LEASE_LOST,
         None => report.pending > 0,
     }

@@ -125,8 +125,8 @@ pub(super) fn plan_abort_of_held_dry_run(
 /// The reason that users see if an operation [`began_before_members_could_rehearse`].
 pub const OLDER_MEMBER: &str = "a member ran an older kctl";
 
-/// Whether the upgrade has no rehearsal only because it began below feature level 5. The state
-/// does not record that, so this infers it: a rehearsal was expected, but none is stored.
+/// Whether the upgrade has no rehearsal only because a member of the control plane was too old.
+/// The state does not record that, so this infers it: a rehearsal was expected, but none is stored.
 pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
     let replaces_release = operation
         .previous
@@ -154,9 +154,9 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
     if rehearsal.report().is_some() {
         return WaveGate::Pass;
     }
-    // A node was chosen and has not dropped out. It has its verdict like all others, so it has
-    // finished its preflight without a report, and none will come.
-    if !rehearsal.needs_node(step) {
+    let has_rehearser = !rehearsal.needs_node(step);
+    if has_rehearser {
+        // That node has finished its preflight like all others, so no report will come any more.
         let report =
             RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, "the node's agent sent no report");
         return WaveGate::Propose(conclude_command(round, rehearsal.rehearser(), report));

@@ -32,17 +32,18 @@ struct PullOutput {
 pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let release = catalogue::find(ctx, &args.installed).await?;
     let package = release::download(&ctx.client, &release.digest, &release.version).await?;
-    let (bytes, name) = pack::to_file(&package, PackFormat::Rock)?;
+    let format_if_lua = PackFormat::Rock;
+    let (bytes, name) = pack::to_file(&package, format_if_lua)?;
     let install_options = find_install_options(&package, &bytes)?;
 
-    let file = file::write_output(args.file, name, &bytes)?;
-    let signatures = write_signatures(&file, &release.signatures, &package)?;
+    let path = file::write_output(args.file, name, &bytes)?;
+    let signatures = write_signatures(&path, &release.signatures, &package)?;
 
     let output = PullOutput {
         plugin: release.plugin,
         version: release.version,
         digest: release.digest,
-        file,
+        file: path,
         signatures,
         install_options,
     };
@@ -138,14 +139,14 @@ fn write_signatures(
         .filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
     let mut files = Vec::new();
     for (text, number) in matching_signatures.zip(1..) {
-        let file = if number == 1 {
+        let path = if number == 1 {
             first_path.clone()
         } else {
             sign::with_suffix(rock, &format!(".{number}.minisig"))
         };
         let option_named_in_errors = "--file";
-        file::replace(&file, text.as_bytes(), option_named_in_errors)?;
-        files.push(file);
+        file::replace(&path, text.as_bytes(), option_named_in_errors)?;
+        files.push(path);
     }
 
     if files.is_empty() {

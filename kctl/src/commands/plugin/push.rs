@@ -51,12 +51,15 @@ pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
     let mut manifests = load_manifests(directory)?;
 
     // Files come first, so that a manifest never lists a missing one.
-    for (file, bytes) in &rocks {
-        file::replace(&directory.join(file.to_string()), bytes, "--to")?;
+    let option_named_in_errors = "--to";
+    for (rock, bytes) in &rocks {
+        let path = directory.join(rock.to_string());
+        file::replace(&path, bytes, option_named_in_errors)?;
     }
     for (name, manifest) in &mut manifests {
-        rocks.iter().for_each(|(file, _)| manifest.add(file));
-        file::replace(&directory.join(&name), &manifest.write(name)?, "--to")?;
+        rocks.iter().for_each(|(rock, _)| manifest.add(rock));
+        let bytes = manifest.write(name)?;
+        file::replace(&directory.join(&name), &bytes, option_named_in_errors)?;
     }
     print(printer, &rocks, &Server::directory(directory).label)
 }

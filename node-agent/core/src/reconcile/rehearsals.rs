@@ -31,9 +31,9 @@ pub struct Rehearsals {
 }
 
 /// Selects the rehearsals for one preflight. `wanted` is the whole list that it tests, and
-/// `plugins` are the ones that change in that list.
+/// `changing_plugins` are the ones that change in it.
 pub fn select(
-    plugins: &BTreeMap<PluginName, Grant>,
+    changing_plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -44,11 +44,12 @@ pub fn select(
             continue;
         };
         let is_under_test =
-            plugins.contains_key(plugin) && wanted.listed.get(plugin) == Some(release);
+            changing_plugins.contains_key(plugin) && wanted.listed.get(plugin) == Some(release);
         if !is_under_test {
             continue;
         }
         if let Some(reason) = find_obstacle(plugin, release, observed) {
+            // Only a rehearsal that runs counts the plugin's configurations.
             let configuration_count = 0;
             let report = RehearsalReport::not_rehearsed(configuration_count, reason);
             rehearsals.reports.insert(plugin.clone(), report);

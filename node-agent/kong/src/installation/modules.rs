@@ -13,7 +13,7 @@ use kctl_package::KnownKong;
 /// A directory with more entries is not one of modules.
 const MAX_ENTRIES: usize = 20_000;
 const EXTENSIONS: [&str; 3] = ["lua", "ljbc", "so"];
-/// One file of C may have several modules.
+/// The further modules inside a C library, which have no file of their own.
 const C_SUBMODULES: [(&str, &[&str]); 3] = [
     ("cjson", &["cjson.safe"]),
     (
@@ -78,7 +78,7 @@ pub fn select_shipped(
 ) -> BTreeSet<String> {
     let mut modules: BTreeSet<String> = modules_by_root
         .iter()
-        .flat_map(|root| select_in_root(root, rock_modules, dialect))
+        .flat_map(|root_modules| select_in_root(root_modules, rock_modules, dialect))
         .collect();
 
     for (library, parts) in C_SUBMODULES {
@@ -127,6 +127,7 @@ struct Evidence<'a> {
     dialect: &'a Dialect,
     /// kctl's built-in list of the modules in this version of Kong.
     known_kong: KnownKong,
+    /// For each module of a rock: whether Kong ships that rock.
     rock_modules: &'a BTreeMap<&'a str, bool>,
     /// The plugins in this root that Kong does not bundle.
     custom_plugins: BTreeSet<&'a str>,

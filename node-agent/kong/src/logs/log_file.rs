@@ -35,14 +35,14 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Starts `back` bytes before the end.
-    pub fn near_end(path: &Path, back: u64) -> Self {
+    /// Starts `max_unread` bytes before the end.
+    pub fn near_end(path: &Path, max_unread: u64) -> Self {
         let mut log = Self {
             path: path.to_owned(),
             current: Cursor::open(path),
             rotated: None,
         };
-        log.skip(back);
+        log.skip(max_unread);
         log
     }
 
@@ -121,11 +121,11 @@ impl LogFile {
             .for_each(|cursor| cursor.read(limit, text));
     }
 
-    /// Leaves at most `keep` bytes of each file unread; returns the number of skipped bytes.
-    pub fn skip(&mut self, keep: u64) -> u64 {
+    /// Skips all but the last `max_unread` bytes of each file; returns the number of skipped bytes.
+    pub fn skip(&mut self, max_unread: u64) -> u64 {
         let mut total = 0;
         for cursor in self.refresh_cursors() {
-            let skipped = cursor.refresh_unread_bytes().saturating_sub(keep);
+            let skipped = cursor.refresh_unread_bytes().saturating_sub(max_unread);
             cursor.offset += skipped;
             total += skipped;
         }
@@ -188,7 +188,8 @@ fn resolve_link_of_other_user(path: PathBuf) -> PathBuf {
     }
 }
 
-/// As [`locate`], for the Kong with this `master`. The path is empty where that gives `None`.
+/// As [`locate`], for the Kong with this `master`. If the master may not read the log, the path is
+/// empty, so a [`LogFile`] opens nothing and yields no lines.
 ///
 /// Opening `/dev/stdout` would give the agent its own stream. Kong's is read from the copy that
 /// `kctl node-agent run` writes, or else through `/proc`.

@@ -73,9 +73,10 @@ pub(super) struct Settings {
     pub nginx_needs_isolation: bool,
     /// Plugins get the agent's variables, because those of the node's Kong could not be read.
     uses_agents_environment: bool,
-    /// The listed plugins that are written in Lua. `None` if the node has no *plugin servers*, the
-    /// programs beside Kong that run plugins in other languages.
-    lua_plugins: Option<Vec<String>>,
+    /// The node has *plugin servers*, programs beside Kong that run plugins in other languages.
+    has_plugin_servers: bool,
+    /// Those of `plugins` that are written in Lua.
+    lua_plugins: Vec<String>,
     /// The names in the setting `plugins`.
     plugins: Vec<String>,
     /// The node names no certificate authorities of its own for Lua.
@@ -119,15 +120,11 @@ impl Settings {
                 .split(',')
                 .map(|name| name.trim().to_owned()),
         );
-        let lua_plugins = if servers.is_empty() {
-            None
+        let has_plugin_servers = !servers.is_empty();
+        let lua_plugins = if has_plugin_servers {
+            find_lua_plugins(&plugins, setting("lua_package_path"), directory, dialect)
         } else {
-            Some(find_lua_plugins(
-                &plugins,
-                setting("lua_package_path"),
-                directory,
-                dialect,
-            ))
+            plugins.clone()
         };
         Ok(Self {
             inherited,
@@ -141,6 +138,7 @@ impl Settings {
                 .or(node_settings.get("nginx_user"))
                 .cloned(),
             uses_agents_environment: uses_agents_environment(&launcher.cli.identity),
+            has_plugin_servers,
             lua_plugins,
             plugins,
             has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
@@ -182,8 +180,11 @@ impl Settings {
     /// As [`Self::for_parse`], but lists only the Lua plugins, because `kong config parse` of Kong
     /// 3.9 fails on all others. Returns `None` on a node without plugin servers.
     pub fn without_external_plugins(&self) -> Option<ScratchConfig> {
+        if !self.has_plugin_servers {
+            return None;
+        }
         let mut settings = self.for_parse();
-        settings.set("plugins", self.lua_plugins.as_ref()?.join(","));
+        settings.set("plugins", self.lua_plugins.join(","));
         Some(settings)
     }
 
@@ -192,12 +193,13 @@ impl Settings {
     pub fn with_fewer_bundled_plugins(mut self, kept: Vec<String>) -> Option<Self> {
         let mut plugins = BTreeSet::from_iter(self.plugins);
         let had_bundled = plugins.remove("bundled");
-        let has_plugin_servers = self.lua_plugins.is_some();
-        if !had_bundled || has_plugin_servers {
+        if !had_bundled || self.has_plugin_servers {
             return None;
         }
         plugins.extend(kept);
         self.plugins = Vec::from_iter(plugins);
+        // Without plugin servers, all plugins are in Lua.
+        self.lua_plugins.clone_from(&self.plugins);
         self.inherited.set("plugins", self.plugins.join(","));
         Some(self)
     }
@@ -258,11 +260,9 @@ impl Settings {
 
     /// The listed plugins that need a plugin server, but are not those of `servers`.
     pub fn find_unserved_plugins(&self, servers: &[PluginServer]) -> Vec<String> {
-        // On a node without plugin servers, all plugins are in Lua.
-        let lua_plugins = self.lua_plugins.as_ref().unwrap_or(&self.plugins);
         let mut unserved = self.plugins.clone();
         unserved.retain(|name| {
-            !lua_plugins.contains(name) && servers.iter().all(|server| server.name != *name)
+            !self.lua_plugins.contains(name) && servers.iter().all(|server| server.name != *name)
         });
         unserved
     }
@@ -340,8 +340,9 @@ fn uses_agents_environment(identity: &Identity) -> bool {
         // Kong's real variables are known.
         return false;
     }
-    // An agent that runs as root never reveals its variables to a Kong of another user.
-    !identity.rights.drops_root()
+    // The agent's variables fill the gaps, except that root hides its own from another user's Kong.
+    let hides_own_variables = identity.rights.drops_root();
+    !hides_own_variables
 }
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.

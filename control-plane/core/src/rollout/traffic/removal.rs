@@ -2,7 +2,7 @@
 //! deleted, and briefly after each wave that drops the plugin.
 //!
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
-//! to throw errors, or if workers crash. Other statuses and another latency are often what a
+//! to throw errors, or if workers crash. Changes in status codes or latency are often what a
 //! removal is for, so its summary only reports them.
 //!
 //! The removal waits only for *busy* nodes, which have requests to judge it by. A finding is

@@ -135,12 +135,12 @@ impl<'a> OpenWatch<'a> {
     /// in it.
     fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
         let changed_at = self.changed_at;
-        let served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
+        let node_served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
         let change = NodeChange {
             group: self.group,
             key: &self.key,
             changed_at,
-            served_at,
+            served_at: node_served_at,
         };
         // This first judgement counts the node's answers from `changed_at` on. All nodes get a
         // revision at once, so there are no unchanged peers to compare with.
@@ -151,7 +151,7 @@ impl<'a> OpenWatch<'a> {
         judged.findings.extend(verdict::judge(Change {
             node: traffic.history,
             at: baseline_end,
-            from: served_at.max(baseline_end),
+            from: node_served_at.max(baseline_end),
             peers: &[],
         }));
 
@@ -197,13 +197,14 @@ impl<'a> OpenWatch<'a> {
     /// A node gets the revision from its database, so the watch waits during an outage.
     fn check_database(&self) -> Option<WaitingOn> {
         let outage = self.find_outage()?;
-        let waited_ms = self.now.since(outage.since.min(self.written_at));
-        (waited_ms < MAX_OUTAGE_MS).then_some(outage)
+        // The limit counts from the write, or from the start of an outage that is older.
+        let counted_from = outage.since.min(self.written_at);
+        (self.now.since(counted_from) < MAX_OUTAGE_MS).then_some(outage)
     }
 
     /// Waits until the workers of the busy nodes have the revision, and then those of idle nodes.
     fn check_served(&self) -> Option<WaitingOn> {
-        if self.now < self.served_at() {
+        if self.now < self.group_served_at() {
             let seconds = self.config_delay_ms().div_ceil(1000);
             let message = format!("up to {seconds} s until every node serves the revision");
             return Some(self.waiting_on(Code::WATCHING_TRAFFIC, message));
@@ -224,7 +225,7 @@ impl<'a> OpenWatch<'a> {
     /// Waits for at most [`WATCH_MS`] after `served_at`. Unless harm is suspected, the wait ends
     /// earlier: once the busy nodes have served enough requests, or have served for long enough.
     fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
-        let served_at = self.served_at();
+        let served_at = self.group_served_at();
         let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);
         if self.check == TrafficCheck::Off || self.busy_nodes.is_empty() || is_overdue {
             return None;
@@ -268,7 +269,7 @@ impl<'a> OpenWatch<'a> {
         if self.check != TrafficCheck::Enforce || !self.has_routes {
             return None;
         }
-        let watched_ms = self.now.since(self.served_at());
+        let watched_ms = self.now.since(self.group_served_at());
         let is_open = nodes
             .iter()
             .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, causes_undo));
@@ -309,7 +310,7 @@ impl<'a> OpenWatch<'a> {
 
     /// When all workers of the busy nodes have the revision. The delay starts over after an outage
     /// of the database.
-    fn served_at(&self) -> Timestamp {
+    fn group_served_at(&self) -> Timestamp {
         // The later of the write and the last time that a node lost or regained its database.
         let readable_at = self
             .busy_nodes

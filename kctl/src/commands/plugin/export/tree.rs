@@ -141,8 +141,10 @@ impl<'a> Tree<'a> {
             nginx: Some(nginx),
             ..ConfChange::default()
         };
+        // Every edit takes kctl's Lua path, though this change adds no entry to it.
+        let lua_path = ManagedLuaPath::new(dir);
         let conf = KongConf::parse(text.as_bytes())
-            .and_then(|conf| conf.edit(&change, &ManagedLuaPath::new(dir)))
+            .and_then(|conf| conf.edit(&change, &lua_path))
             .and_then(|edited| KongConf::parse(&edited))
             .map_err(|Failure { code, message, .. }| {
                 Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
@@ -212,6 +214,7 @@ pub(super) fn make_absolute(path: &Path) -> Result<PathBuf, Fault> {
     {
         return Ok(real_start.join(rest).components().collect());
     }
+    // Collecting the components drops a trailing slash.
     Ok(full_path.components().collect())
 }
 

@@ -6,6 +6,7 @@
 //! whether the plugins or their configurations are at fault.
 //!
 //! The *boot check* starts a temporary Kong instead. It is more reliable, but not always possible.
+//! The parse check may reject what a real Kong accepts, such as a plugin's use of `kong.db`.
 
 use std::path::{Path, PathBuf};
 
@@ -43,15 +44,13 @@ impl PreflightRunner<'_> {
         let scratch = Scratch::new(self.launcher.prefix, self.launcher.cli)?;
         let conf_path = scratch.write("kong.conf", &config.conf)?;
 
-        let mut outcome_if_plugins_load = ParseOutcome::Passed;
-        if let Some(file) = self.provide_configs_file(&scratch)? {
-            match self.parse_file(&file, &conf_path, &scratch, config).await? {
+        let outcome_if_plugins_load = match self.provide_configs_file(&scratch)? {
+            None => ParseOutcome::Passed,
+            Some(file) => match self.parse_file(&file, &conf_path, &scratch, config).await? {
                 FileVerdict::Accepted => return Ok(ParseOutcome::Passed),
-                FileVerdict::Rejected(reason) => {
-                    outcome_if_plugins_load = ParseOutcome::ConfigsRejected(reason);
-                }
-            }
-        }
+                FileVerdict::Rejected(reason) => ParseOutcome::ConfigsRejected(reason),
+            },
+        };
 
         // Kong rejects an empty file only if the plugins do not load.
         let file = self.write_empty_file(&scratch)?;
@@ -112,7 +111,8 @@ impl PreflightRunner<'_> {
         let Some(new_text) = self.new_declarative_text else {
             return Ok(Some(file.to_owned()));
         };
-        // Older Kongs choose the format by the file's extension.
+        // The file will be rewritten (*refitted*) before the reload, so check its future text.
+        // Keep its extension, by which older Kongs choose the format.
         let name = format!(
             "refitted.{}",
             file.extension().unwrap_or_default().display()

@@ -116,18 +116,19 @@ impl RehearsalKong {
         }
         self.is_responsive = !matches!(answer, Answer::TimedOut | Answer::Crashed);
 
+        // Add the needs that the observer could not report. It never sees that a file is denied,
+        // and a hang or crash loses its record of a denied connection.
         let plugin = request.plugin.as_str();
-        let is_trace_lost = trace.is_none();
+        let has_lost_network_need = trace.is_none() && self.count_refusals() > refusals_before;
+        let unreported_needs = if self.seal.is_none() {
+            Vec::new()
+        } else if has_lost_network_need {
+            vec![call_with_need(plugin, Need::Network)]
+        } else {
+            find_needs_for_files(&log, &answer, plugin)
+        };
         let mut trace = trace.unwrap_or_default();
-        if is_trace_lost && self.count_refusals() > refusals_before {
-            // The worker hung or crashed, so only the seal knows that it asked for the network.
-            trace.calls.push(call_with_need(plugin, Need::Network));
-        } else if self.seal.is_some() {
-            // The observer never sees that the seal denies a file.
-            trace
-                .calls
-                .extend(find_needs_for_files(&log, &answer, plugin));
-        }
+        trace.calls.extend(unreported_needs);
 
         Exchange {
             answer,
@@ -138,6 +139,7 @@ impl RehearsalKong {
             route_id: trace.route_id,
             calls: trace.calls,
             log,
+            // The caller sets this if it retries without another plugin that has answered first.
             bypass: None,
         }
     }
@@ -229,7 +231,7 @@ fn find_denied_files(text: &str, plugin: &str) -> Vec<Call> {
         .map(|line| Call {
             // `is_timer` marks work in the background. When the releases are compared, a need of
             // such work can excuse a failed request, but no other difference.
-            is_timer: !is_awaited_by_request(line),
+            is_timer: is_background_work(line),
             ..call_with_need(plugin, Need::Files)
         })
         .collect()
@@ -245,8 +247,9 @@ fn reports_denied_path(line: &str) -> bool {
     action.split(' ').any(is_path) || action.contains("unix:/")
 }
 
-/// Guesses whether the request depended on the denied access. That is likely for a connection to a
-/// Unix socket outside a timer, and unlikely for writing a file.
-fn is_awaited_by_request(denial: &str) -> bool {
-    denial.contains("unix") && !denial.contains("context: ngx.timer")
+/// Guesses whether the request went on without the denied access. It probably waits for a
+/// connection to a Unix socket outside a timer, but not for the writing of a file.
+fn is_background_work(denial: &str) -> bool {
+    let is_unix_socket = denial.contains("unix");
+    denial.contains("context: ngx.timer") || !is_unix_socket
 }

@@ -110,7 +110,7 @@ impl Changes for Kong {
         self.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
 
-        self.note_unseen_start()?;
+        self.warn_if_start_command_is_hidden()?;
         self.configure_next_start(wanted).await.map(drop)
     }
 
@@ -127,8 +127,8 @@ impl Changes for Kong {
 
         // Read two things while the old release still runs:
         // - The configured values for which the new release has no field.
-        // - The configuration that each data plane runs, because a new schema changes the entities
-        //   that data planes receive. The change continues even if this request fails.
+        // - The configuration that each data plane runs, to tell later which ones are behind: a new
+        //   schema changes what they receive. The change continues even if this request fails.
         let record_planes = tokio::time::timeout(
             self.optional_request_timeout(intent.purpose),
             self.record_data_planes(),
@@ -179,7 +179,7 @@ impl Changes for Kong {
 impl Kong {
     /// Records a warning if this is kctl's first change on the node, and the agent cannot see the
     /// command that starts Kong. That command might set `KONG_PLUGINS`, which overrides kong.conf.
-    fn note_unseen_start(&self) -> Result<(), Failure> {
+    fn warn_if_start_command_is_hidden(&self) -> Result<(), Failure> {
         // The first change adds kctl's directory of links to releases to kong.conf.
         let (_, link_dir) = self.read_configured_plugins()?;
         let is_first_change = link_dir.is_none();

@@ -109,7 +109,7 @@ impl EntityWorker {
         let outcome = self.run_round(task, &mut report).await;
         // A failed round is retried, so its error is the reason why the task waits.
         report.waiting = outcome.err();
-        let pause = if is_nearly_over(task, &report) {
+        let pause = if awaits_only_empty_scans(task, &report) {
             // Hurry, but pause as long as the round took, to limit the load on the Admin API.
             round_start
                 .elapsed()
@@ -271,7 +271,7 @@ impl EntityWorker {
 }
 
 /// Whether only one or two more empty scans are needed to prove that nothing is left.
-fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
+fn awaits_only_empty_scans(task: &EntityTask, report: &EntityReport) -> bool {
     let deletes = !task.scan_only && task.attach.is_empty();
     let has_round_succeeded = report.waiting.is_none();
     // `saved` is the copy of the entities that the leader has yet to record, if there are any.

@@ -47,6 +47,7 @@ pub(super) fn assign_applier(
         let mut replaced = retire_applier(operation, at);
         // The new applier may be a former one, and must not wait for itself.
         replaced.remove(&node);
+        // `churn` records which ephemeral nodes have gone. It exists once the operation meets one.
         let has_ephemeral_nodes = operation.churn.is_some();
         if has_ephemeral_nodes {
             // An ephemeral node that has left the cluster can no longer write, so do not wait for
@@ -58,8 +59,7 @@ pub(super) fn assign_applier(
             grant: at.grant(),
             replaced,
         });
-        // The grant is new already; this call also starts a detach or attach step.
-        renew_applier_grant(operation, at);
+        start_detach_or_attach(operation, at);
     }
 
     state.generation = at.index;
@@ -103,7 +103,11 @@ pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
         return;
     };
     applier.grant = at.grant();
-    // These steps dispatch no nodes, so they begin when the applier gets its task.
+    start_detach_or_attach(operation, at);
+}
+
+/// These steps dispatch no nodes, so they begin when the applier gets its task.
+fn start_detach_or_attach(operation: &mut Operation, at: LogStamp) {
     if let Some(step) = operation.steps.get_mut(operation.cursor)
         && matches!(step.kind, StepKind::Detach | StepKind::Attach)
     {

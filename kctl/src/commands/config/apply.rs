@@ -72,13 +72,16 @@ async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
 fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
+    // A plan does not record whether its files had `_kctl.plugins`, but such files always give a
+    // forecast. Other forecasts get the flag too. Here it only lets the command skip writing
+    // configurations when there are none to change.
+    let may_list_plugins = saved.is_forecast();
     Files {
         request: saved.request.clone(),
         env_values: saved.env_values.clone(),
         show_env_values: args.files.show_env_values,
         failure_note: UNCHANGED,
-        // Files that list plugins under `_kctl.plugins` are always saved as a forecast.
-        lists_plugins: saved.is_forecast(),
+        lists_plugins: may_list_plugins,
         ..Files::default()
     }
 }
@@ -90,8 +93,10 @@ fn has_shown_all_changes(saved: &SavedPlan, new_plan: &Plan) -> bool {
         .changes
         .iter()
         .filter(|change| !saved.deferred.contains(&change.plugin));
-    let installed_since_review = &[];
-    covers(&saved.changes, installed_since_review, due_changes)
+    // `covers` can accept unreviewed changes to fields whose schema an install has changed. This
+    // command has installed nothing yet, so it makes no such exception.
+    let finished_installs = &[];
+    covers(&saved.changes, finished_installs, due_changes)
 }
 
 /// With the `fingerprint` of a saved plan, this fails if Kong has changed since that plan.

@@ -133,6 +133,8 @@ async fn has_field_named_config(
     Ok(!lacks_field)
 }
 
+/// `view` comes from a listing for the scope of `wanted`. In such a listing, the leader sets
+/// `effective` on each configuration that applies to that scope.
 fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
     let Some(config) = &view.config else {
         return false;

@@ -117,7 +117,7 @@ impl PluginChanges {
         }
 
         changes.warn_of_operations();
-        // `request.prune` is `--prune`, which deletes configurations, and never plugins.
+        // `--prune` deletes only configurations, so its report names the plugins that it leaves.
         if files.lists_plugins || files.request.prune {
             changes.decide_on_unlisted(files, args.prune_plugins);
         }

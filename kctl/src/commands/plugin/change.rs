@@ -179,7 +179,8 @@ pub(crate) async fn finish(
     if has_succeeded {
         warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     }
-    // Scripts also get a failed operation. With `-o json`, the report is `view`, not the text.
+    // Scripts also get a failed operation. `-o json` prints `view`, and does not
+    // call `describe_success`.
     let is_for_scripts = !ctx.printer.is_table();
     if has_succeeded || is_for_scripts {
         ctx.printer

@@ -122,6 +122,7 @@ impl Kong {
         if self.must_restart() || prepared.dialect.version.major_minor() < (3, 0) {
             return Err(outage);
         }
+        // During an outage, `signal_master` runs `kong reload`, which then checks the database.
         Ok(())
     }
 
@@ -267,16 +268,17 @@ impl Kong {
             // Before Kong 3, only the command carries a declarative configuration over.
             return prepared.dialect.version.major_minor() >= (3, 0);
         }
-        self.is_database_assumed_up(prepared, is_urgent).await
+        self.can_vouch_for_database(prepared, is_urgent).await
     }
 
     fn has_valid_pid_file(&self, tree: &ProcessTree) -> bool {
         process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid)
     }
 
-    /// Asks Kong about its database. For an urgent reload, it is enough that no outage is known.
-    async fn is_database_assumed_up(&self, prepared: &KongEnv, is_urgent: bool) -> bool {
-        // The agent can check the database only through one of Kong's APIs.
+    /// Whether the agent's own check of the database can replace that of `kong reload`. For an
+    /// urgent reload, it is enough that no outage is known.
+    async fn can_vouch_for_database(&self, prepared: &KongEnv, is_urgent: bool) -> bool {
+        // Without one of Kong's APIs, the agent cannot watch the database, so it never vouches.
         let Some(api) = self
             .admin_api(prepared)
             .or_else(|| self.status_api(prepared))

@@ -191,7 +191,8 @@ impl Kong {
     /// Records whether Kong runs, and what its old workers still use. `tree` is `None` if it is
     /// down.
     fn observe_processes(&self, tree: Option<&ProcessTree>, observation: &mut KongObservation) {
-        if tree.is_none() && observation.trouble.is_none() {
+        let has_read_version_and_conf = observation.trouble.is_none();
+        if tree.is_none() && has_read_version_and_conf {
             // Kong is down. Report the version that starts next, so that a fix is linted for it.
             observation.facts.version = observation.dialect.version.to_string();
         }

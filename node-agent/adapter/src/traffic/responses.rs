@@ -97,12 +97,13 @@ pub(super) struct Lines {
     pub responses: u64,
     /// Other lines, if only the proxy writes to the file. Each is a request or a stream session.
     pub unreadable: u64,
-    /// Those of `unreadable` that have Kong's format for stream sessions.
+    /// Those of `unreadable` that have Kong's format for stream sessions. The check for
+    /// unlogged HTTP requests subtracts them.
     pub session_count: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// Those of `unreadable` that have a recent time in brackets, by that second. Unlike
-    /// `session_count`, this includes lines of any format. Empty for [`Age::Fresh`].
+    /// Past traffic without a status, by second: the stream sessions, and any other `unreadable`
+    /// line with a recent time in brackets. Empty for [`Age::Fresh`].
     pub sessions: BTreeMap<Timestamp, u64>,
 }
 

@@ -61,7 +61,7 @@ pub struct NodeObservation {
     /// release that the restored cluster had enabled, if any. The plugin is held until that
     /// changes.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
-    /// Why the agent no longer reloads Kong to repair it.
+    /// Why the agent no longer reloads Kong to *repair* it: to make it match `proven` again.
     pub repairs_stopped: Option<Failure>,
 }
 

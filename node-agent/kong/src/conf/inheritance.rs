@@ -157,7 +157,7 @@ fn inherits_variable(name: &str, datastore: Datastore, settings_text: &str) -> b
     if datastore.inherits(&key) {
         return true;
     }
-    if is_kong_setting(&key) {
+    if is_withheld_setting(&key) {
         return false;
     }
     // This is a plugin's variable, or a setting that kctl does not know.
@@ -199,7 +199,7 @@ pub fn is_for_plugins(name: &str) -> bool {
     let Some(key) = key_of(name) else {
         return true;
     };
-    let is_setting = is_inherited(&key) || is_kong_setting(&key);
+    let is_setting = is_inherited(&key) || is_withheld_setting(&key);
     key.starts_with("license_") || !is_setting
 }
 
@@ -218,7 +218,7 @@ fn is_inherited(key: &str) -> bool {
 
 /// Whether a key that is not inherited looks like a setting of Kong, and not like a plugin's.
 /// That includes a key with an inherited prefix that was left out, such as `lua_debugger_listen`.
-fn is_kong_setting(key: &str) -> bool {
+fn is_withheld_setting(key: &str) -> bool {
     let first = key.split('_').next().unwrap_or_default();
     is_word_in(first, OTHER_SETTING_WORDS) || has_prefix_in(key, INHERITED_PREFIXES)
 }

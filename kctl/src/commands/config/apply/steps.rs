@@ -45,7 +45,7 @@ pub(super) async fn execute(
 
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
-    let _valid_id = choose_request_id(&flow.request_id)?;
+    validate_request_id(flow)?;
     // `after_installs` counts the configurations that can be compared only after the installs.
     let has_uncompared_configs = plan.report.after_installs > 0;
     let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
@@ -65,6 +65,11 @@ fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> O
         .lock
         .as_ref()
         .map_or(Ok(()), |lock| lock.ensure_writable())
+}
+
+/// Rejects a malformed `--request-id`. The id is not used until the configurations are written.
+fn validate_request_id(flow: &FlowArgs) -> Outcome {
+    choose_request_id(&flow.request_id).map(drop)
 }
 
 fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
@@ -94,14 +99,15 @@ async fn write_configs_before_installs(
 
 /// Also saves the file of `--lock`, which records the chosen rocks.
 async fn install_releases(ctx: &CommandContext, changes: &mut PluginChanges) -> Outcome {
-    let mut lock = changes.lock.take();
+    let mut unsaved_lock_file = changes.lock.take();
     for plugins in changes.installs.chunks(MAX_BATCH) {
-        // The first rollout takes the lock and saves it.
-        install::roll_out_checked(ctx, plugins, lock.take(), &changes.fresh_options()).await?;
+        // Only the first rollout gets the file, and saves it.
+        let lock_file = unsaved_lock_file.take();
+        install::roll_out_checked(ctx, plugins, lock_file, &changes.fresh_options()).await?;
     }
-    // Without an install, nothing has saved the lock yet.
-    if let Some(lock) = lock {
-        lock.save()?;
+    // Without an install, nothing has saved the file yet.
+    if let Some(lock_file) = unsaved_lock_file {
+        lock_file.save()?;
     }
     Ok(())
 }
@@ -138,7 +144,7 @@ async fn remove_plugins(
     args: &ApplyArgs,
 ) -> Outcome {
     let group = &changes.options.request.group;
-    let target = TargetArgs {
+    let target_in_messages = TargetArgs {
         all_nodes: true,
         local: false,
         nodes: Vec::new(),
@@ -146,14 +152,15 @@ async fn remove_plugins(
     };
     for names in changes.removals.chunks(MAX_BATCH) {
         let request = RemoveBatchRequest {
-            request_id: choose_request_id(&None)?,
+            // Each batch needs a new id, or the leader would take it for a retry.
+            request_id: uuid::Uuid::now_v7().to_string(),
             removals: names
                 .iter()
                 .map(|name| build_removal(changes, name))
                 .collect(),
             dry_run: false,
         };
-        remove::remove_batch(ctx, request, &target, &args.flow).await?;
+        remove::remove_batch(ctx, request, &target_in_messages, &args.flow).await?;
     }
     Ok(())
 }

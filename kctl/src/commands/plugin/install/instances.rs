@@ -69,7 +69,7 @@ pub(super) async fn prepare_instance_upgrade(
 /// Carries the installed release's `--priority` over, unless the command gives a new one. Otherwise
 /// an upgrade would change the order of plugins.
 ///
-/// - A plugin in Go inherits it even without `--as`, and its server's given arguments too.
+/// - A plugin in Go always inherits it, as one of the options of its server.
 /// - A plugin in Lua inherits it only with `--as`. Without, `warn_of_lost_priority` warns.
 pub fn keep_priority(
     source: &Source,
@@ -77,12 +77,7 @@ pub fn keep_priority(
     installed: &Package,
 ) -> Result<LoadedPackage, Fault> {
     if !loaded.package.runtime().is_lua() {
-        let mut options = ServerOptions::of(&loaded.package);
-        options.inherit(&ServerOptions::of(installed));
-        return Ok(LoadedPackage {
-            package: options.apply(loaded.package)?,
-            ..loaded
-        });
+        return inherit_server_options(loaded, installed);
     }
     let is_instance = source.options.choice.instance.is_some();
     if !is_instance {
@@ -96,6 +91,20 @@ pub fn keep_priority(
     instance::make(loaded, new_name, Changes::of(installed).priority)
 }
 
+/// Gives a plugin in Go the priority and arguments that the user chose before, unless it has new
+/// ones.
+fn inherit_server_options(
+    loaded: LoadedPackage,
+    installed: &Package,
+) -> Result<LoadedPackage, Fault> {
+    let mut options = ServerOptions::of(&loaded.package);
+    options.inherit(&ServerOptions::of(installed));
+    Ok(LoadedPackage {
+        package: options.apply(loaded.package)?,
+        ..loaded
+    })
+}
+
 /// Adds a suffix to the version if the cluster already has this version with the same code, but
 /// other options. A version names one digest, so the cluster would reject the upload otherwise.
 pub(super) async fn avoid_version_conflict(
@@ -103,9 +112,9 @@ pub(super) async fn avoid_version_conflict(
     source: &Source,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let priority = Changes::of(package).priority;
+    let lua_priority = Changes::of(package).priority;
     // A plugin in Go keeps the options of its server in `SERVER_FILE`.
-    let has_given_options = priority.is_some() || package.file(SERVER_FILE).is_some();
+    let has_given_options = lua_priority.is_some() || package.file(SERVER_FILE).is_some();
     if !has_given_options {
         return Ok(());
     }
@@ -124,7 +133,8 @@ pub(super) async fn avoid_version_conflict(
     }
 
     let other = release::download(&ctx.client, &listing.digest, &listing.version).await?;
-    let Some(OptionChange { suffix, difference }) = find_option_change(package, priority, &other)
+    let Some(OptionChange { suffix, difference }) =
+        find_option_change(package, lua_priority, &other)
     else {
         return Ok(());
     };
@@ -152,13 +162,13 @@ struct OptionChange {
     difference: &'static str,
 }
 
-/// `None` if the code differs too. `priority` is what `--priority` has given to `package`.
+/// `None` if the code differs too. `lua_priority` is the `--priority` of a `package` in Lua.
 fn find_option_change(
     package: &Package,
-    priority: Option<i32>,
+    lua_priority: Option<i32>,
     other: &Package,
 ) -> Option<OptionChange> {
-    match priority {
+    match lua_priority {
         Some(priority) if differs_only_in_priority(package, priority, other) => {
             Some(OptionChange {
                 suffix: format!("priority.{priority}"),

@@ -55,7 +55,8 @@ pub(super) fn reduce_to_rehearsal(
     operation: &mut Operation,
     is_dry_run: bool,
 ) -> Result<(), Fault> {
-    ensure_supported(sources, is_dry_run)?;
+    ensure_dry_run(is_dry_run)?;
+    ensure_feature_level(sources)?;
     ensure_rehearsal_can_begin(sources, operation)?;
 
     let nodes = operation.nodes();
@@ -80,7 +81,7 @@ pub(super) fn reduce_to_rehearsal(
     Ok(())
 }
 
-fn ensure_supported(sources: ViewSources<'_>, is_dry_run: bool) -> Result<(), Fault> {
+fn ensure_dry_run(is_dry_run: bool) -> Result<(), Fault> {
     // Without `dry_run`, an older leader would take the same request for a real install.
     if !is_dry_run {
         return Err(
@@ -88,6 +89,10 @@ fn ensure_supported(sources: ViewSources<'_>, is_dry_run: bool) -> Result<(), Fa
                 .hint("set both, or neither: a real upgrade is rehearsed anyway"),
         );
     }
+    Ok(())
+}
+
+fn ensure_feature_level(sources: ViewSources<'_>) -> Result<(), Fault> {
     if sources.state.feature_level < Level::FIVE {
         let message = "a rehearsal needs feature level 5 on all members";
         return Err(

@@ -112,6 +112,7 @@ impl Scratch {
         if let Some(node_kong) = cli.node_prefix.as_deref().and_then(ProcessTree::of) {
             users.extend(node_kong.workers_rights());
         }
+        // This replaces the list of admitted users. The master is root, and needs no entry in it.
         self.directory
             .admit(&users)
             .map_err(|error| scratch_failure(&error))

@@ -96,7 +96,7 @@ pub(super) fn lua_root<'a>(dir: &'a Path, plugin: &PluginName) -> Option<&'a Pat
 pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     let differs =
         |what: String| Failure::new(Code::PATH_DIFFERS, format!("{} {what}", dir.display()));
-    let (_, files) = hash_tree(dir, &package.plugin)
+    let (_, files_on_node) = hash_tree(dir, &package.plugin)
         .map_err(|e| differs(format!("cannot be read as a plugin: {e}")))?;
 
     let extras: Vec<String> = package
@@ -119,7 +119,7 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let differences = list_differences(package, &files, dir, root);
+    let differences = list_differences(package, &files_on_node, dir, root);
     Err(differs(format!(
         "does not match {} {}: {}",
         package.plugin,

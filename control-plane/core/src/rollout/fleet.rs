@@ -109,8 +109,8 @@ impl Fleet {
                 .is_some_and(|status| status.kong.state == KongState::Running)
     }
 
-    /// Whether a silent ephemeral node has probably ended: its container has closed the stream, or
-    /// it never reported to this leader. Otherwise its Kong may serve behind a network failure.
+    /// Given an ephemeral node that the caller has found silent, tells whether it has probably
+    /// ended. Otherwise its Kong may still serve behind a network failure.
     pub fn is_absent(&self, node: &NodeId) -> bool {
         let Some(report) = self.reports.get(node) else {
             // The node may have stopped before this leader took over.

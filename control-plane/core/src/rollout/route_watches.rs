@@ -95,6 +95,7 @@ pub fn list_changes<'a>(
     let Some(record) = state.nodes.get(node) else {
         return Vec::new();
     };
+    // The id that a Kong control plane shares with its data planes; empty for any other Kong.
     let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
     let is_hybrid = !cluster.is_empty();
 
@@ -112,7 +113,7 @@ pub fn list_changes<'a>(
         for operation in list_watched_operations(state, group) {
             // A removal deletes configurations, so it can affect nodes of other groups too.
             let (subject, affects_node) = if operation.kind == OperationKind::Remove {
-                let applier = find_applier_or_peer(operation);
+                let applier = find_applier_or_substitute(operation);
                 (Subject::Removal(operation), gets_configs_of(applier))
             } else {
                 let has_reached_node = is_own_group && !awaits_first_step(operation, node);
@@ -153,7 +154,7 @@ fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
 
 /// A node that tells which hybrid cluster the operation writes to. That is its applier or, at its
 /// very start and end when it has none, any node of its last step.
-fn find_applier_or_peer(operation: &Operation) -> Option<&NodeId> {
+fn find_applier_or_substitute(operation: &Operation) -> Option<&NodeId> {
     match &operation.applier {
         Some(applier) => Some(&applier.node),
         None => operation.steps.last()?.nodes.keys().next(),

@@ -87,9 +87,13 @@ impl Kong {
         else {
             return false;
         };
-        let has_same_settings =
+        let are_settings_prepared =
             conf_plugins == prepared_plugins && conf.conf.nginx().is_subset(&prepared.conf.nginx());
-        has_same_settings && prepared.has_same_files(self.prefix())
+        if !are_settings_prepared {
+            return false;
+        }
+        // The files that the settings name, such as certificates, are inputs too.
+        prepared.has_same_files(self.prefix())
     }
 
     /// Points the prepared files at another link directory. Returns true only if both the nginx

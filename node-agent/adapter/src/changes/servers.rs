@@ -102,7 +102,7 @@ impl Kong {
         risks
     }
 
-    /// Prepares the servers of `wanted`, so that Kong's next start can run them.
+    /// Sets up the servers of `wanted`, so that Kong's next start can run them.
     ///
     /// # Errors
     /// Those of [`Server::set_up`].
@@ -226,9 +226,9 @@ fn is_in_use(server: &Server, tree: &ProcessTree) -> bool {
 /// Starts the server. If another executable than the release's listens on its socket, it stops the
 /// server first. Blocks.
 fn start_from_release(server: &Server) -> Result<(), Failure> {
-    let runs_other_executable = server
-        .prove()
-        .is_err_and(|failure| failure.code == Code::FILES_CHANGED);
+    let listener_check = server.prove();
+    let runs_other_executable =
+        listener_check.is_err_and(|failure| failure.code == Code::FILES_CHANGED);
     if runs_other_executable {
         server.stop();
     }
@@ -256,7 +256,8 @@ fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
 }
 
 /// The user's settings that kctl changes for its servers in any of these files: the list of server
-/// names, and the settings of each user's server that kctl has replaced.
+/// names, and the settings of each user's server that kctl has replaced. The files are kong.conf
+/// before and after an edit, and the prepared configuration, in any order.
 pub(super) fn user_keys_changed_for_servers(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {

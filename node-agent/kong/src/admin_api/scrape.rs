@@ -23,7 +23,7 @@ const COUNTERS: [&[u8]; 4] = [
 /// Every version also has this metric, even before the first request.
 const MARKER_METRIC: &[u8] = b"kong_nginx_metric_errors_total";
 /// Longest line that is read, in bytes: many times the length of the names of service, route and
-/// consumer. Longer lines are ignored, before a reload as well as after it.
+/// consumer. Longer lines are ignored.
 const MAX_LINE: usize = 16 << 10;
 /// Lua cannot count one by one beyond 2^53, so larger values are not counters.
 const MAX_COUNT: f64 = 9e15;

@@ -190,7 +190,8 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// A field of the context, such as `, host: "value"`. The client chooses its value.
+    /// The value of the first `, NAME: "value"` anywhere in the entry, usually in its context. A
+    /// client can forge it, so it serves only to scrub request data, not to classify the entry.
     pub fn field(&self, name: &str) -> Option<&'a str> {
         let (_, rest) = self.text.split_once(&format!(", {name}: \""))?;
         let value = rest.lines().next()?.split("\", ").next()?;

@@ -6,7 +6,7 @@
 //!
 //! The loop in `configs.rs` calls [`ConfigWorker::run_round`], which takes these steps:
 //!
-//! 1. Stop early if Kong's entities have not changed since they last matched the task.
+//! 1. Stop early if neither the task nor Kong's entities have changed since the last idle round.
 //! 2. Fetch the revision's set of configurations from the leader, and compare it with Kong.
 //! 3. Write through the Admin API or, if Kong has no database, into its declarative file.
 //! 4. Report what differs, what Kong has refused, and which data planes lag behind.
@@ -51,8 +51,7 @@ pub(super) struct ConfigWorker {
     lease: Lease,
     /// The set, with the task that it was fetched for.
     cached_set: Option<(ConfigTask, ConfigSet)>,
-    /// Kong's entities when they were last found to be as the task wants them.
-    last_in_sync: Option<LastInSync>,
+    last_idle_round: Option<IdleRound>,
     /// The last task whose revision is completely in Kong. Any later difference is drift.
     finished_task: Option<FinishedTask>,
     refusal_pause: RefusalPause,
@@ -65,12 +64,13 @@ pub(super) enum RoundOutcome {
     WroteNothing,
 }
 
-/// The last comparison that found nothing to write.
-struct LastInSync {
+/// A round that compared, wrote nothing, and had no refusals to retry. Kong may still differ in
+/// ways that the task does not permit the agent to change.
+struct IdleRound {
     task: ConfigTask,
     /// The digest of all of Kong's plugin entities at that time.
     digest: u64,
-    since: Instant,
+    ended_at: Instant,
 }
 
 /// The pause during which the configurations that Kong has refused are not written again.
@@ -101,7 +101,7 @@ impl ConfigWorker {
             exchange,
             lease,
             cached_set: None,
-            last_in_sync: None,
+            last_idle_round: None,
             finished_task: None,
             refusal_pause: RefusalPause::default(),
         }
@@ -109,7 +109,7 @@ impl ConfigWorker {
 
     pub fn clear_caches(&mut self) {
         self.cached_set = None;
-        self.last_in_sync = None;
+        self.last_idle_round = None;
     }
 
     /// Compares once and writes the differences, if the task says so. Updates `report`.
@@ -124,7 +124,7 @@ impl ConfigWorker {
         // Read before the comparison, so that a change during the comparison is found in the next
         // round.
         let digest = self.gateway.configuration_digest().await?;
-        if self.is_still_in_sync(task, digest) {
+        if self.can_skip_comparison(task, digest) {
             report.late = self.find_late_planes(task, spec).await?;
             return Ok(RoundOutcome::WroteNothing);
         }
@@ -148,7 +148,8 @@ impl ConfigWorker {
         spec: &NodeSpec,
         report: &mut ConfigReport,
     ) -> Result<RoundOutcome, Failure> {
-        // This is `task`, except that `write` is off once the revision is in Kong.
+        // The leader's `task` asks for the write until the leader learns that it is done. In
+        // `remaining`, `write` is off as soon as an earlier round has finished the revision.
         let remaining = remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
             self.mark_revision_applied(&remaining, report);
@@ -158,8 +159,8 @@ impl ConfigWorker {
             return Ok(RoundOutcome::WroteNothing);
         };
 
-        let retries_refusals = !self.refusal_pause.is_running();
-        let refusals_to_skip = if retries_refusals {
+        let is_pause_over = !self.refusal_pause.is_running();
+        let refusals_to_skip = if is_pause_over {
             BTreeMap::new()
         } else {
             report.refused.clone()
@@ -171,24 +172,24 @@ impl ConfigWorker {
         let outcome = self
             .write_due_changes(&remaining, &mut diff, report)
             .await?;
-        // Pause after a retry of the earlier refusals, and after a new one.
-        if retries_refusals || has_new_refusal(&diff, report) {
+        // If the pause was over, this round has retried any earlier refusals, so the next pause
+        // begins. A new refusal gets a full pause too.
+        if is_pause_over || has_new_refusal(&diff, report) {
             self.refusal_pause.restart();
         }
 
         if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff, &remaining, set);
-        }
-        // Usually the next round confirms a write. But a small edit of the declarative file is read
-        // back at once. If Kong has all of it, no difference is left, and the revision is finished.
-        let has_written_revision = outcome == RoundOutcome::Wrote && remaining.write;
-        if has_written_revision && self.has_kong_loaded_edit(&diff).await {
-            diff.changes.clear();
-            report.pending = 0;
-            self.finished_task = Some(FinishedTask {
-                task: task.clone(),
-                refused: BTreeMap::new(),
-            });
+            // Usually only the next round finds that the revision is finished. But a small edit of
+            // the declarative file is read back at once.
+            if remaining.write && self.has_kong_loaded_edit(&diff).await {
+                diff.changes.clear();
+                report.pending = 0;
+                self.finished_task = Some(FinishedTask {
+                    task: task.clone(),
+                    refused: BTreeMap::new(),
+                });
+            }
         }
         report_differences(report, diff, &remaining, set, spec);
         Ok(outcome)
@@ -250,12 +251,12 @@ impl ConfigWorker {
         Ok(())
     }
 
-    /// Whether the last comparison found nothing to do, and still counts.
-    fn is_still_in_sync(&self, task: &ConfigTask, digest: u64) -> bool {
-        self.last_in_sync.as_ref().is_some_and(|last| {
+    /// Whether a recent idle round has compared the same task with the same entities.
+    fn can_skip_comparison(&self, task: &ConfigTask, digest: u64) -> bool {
+        self.last_idle_round.as_ref().is_some_and(|last| {
             last.task == *task
                 && last.digest == digest
-                && last.since.elapsed() < FULL_COMPARISON_INTERVAL
+                && last.ended_at.elapsed() < FULL_COMPARISON_INTERVAL
         })
     }
 
@@ -266,6 +267,7 @@ impl ConfigWorker {
         digest: u64,
         report: &ConfigReport,
     ) {
+        // Writes are still pending if a person has put the task on hold.
         if report.pending == 0 {
             self.finished_task = Some(FinishedTask {
                 task: task.clone(),
@@ -274,10 +276,10 @@ impl ConfigWorker {
         }
         // With refusals, the comparisons have to go on, so that these are tried again.
         if report.refused.is_empty() {
-            self.last_in_sync = Some(LastInSync {
+            self.last_idle_round = Some(IdleRound {
                 task: task.clone(),
                 digest,
-                since: Instant::now(),
+                ended_at: Instant::now(),
             });
             // Rounds that stop early do not need the set.
             self.cached_set = None;

@@ -41,9 +41,9 @@ pub(in crate::state) fn finish(
         return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
-    let has_changed_group = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
+    let took_effect = takes_effect(operation, phase);
     cursor::operation_mut(state, id)?.refused.extend(unserved);
-    if has_changed_group {
+    if took_effect {
         // The result names the ephemeral nodes that were missed because they stopped reporting.
         churn::excuse_silent(state, at, id);
     }
@@ -87,19 +87,23 @@ pub(in crate::state) fn end(
     }]
 }
 
+/// Whether ending in `phase` changes the group. A dry run does not, even if it succeeds.
+fn takes_effect(operation: &Operation, phase: Phase) -> bool {
+    phase == Phase::Succeeded && !operation.policy.rehearsal_only
+}
+
 /// Records the result of the operation in the group, and releases the lock on the plugin.
 fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
-    // A dry run (`rehearsal_only`) installs nothing, so it is recorded like a rollback.
-    let succeeded = phase == Phase::Succeeded && !operation.policy.rehearsal_only;
-    if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
+    let took_effect = takes_effect(operation, phase);
+    if took_effect && let Some(release) = state.releases.get_mut(&operation.release) {
         // Keep the release in the catalogue for a later undo.
         release.retained = true;
     }
 
     let is_first_install = operation.previous.is_none();
     let is_plugin_gone = match operation.kind {
-        OperationKind::Remove => succeeded,
-        OperationKind::Install | OperationKind::Upgrade => is_first_install && !succeeded,
+        OperationKind::Remove => took_effect,
+        OperationKind::Install | OperationKind::Upgrade => is_first_install && !took_effect,
     };
     let skipped_nodes = find_skipped_nodes(state, operation);
     let Some(group) = state.groups.get_mut(&operation.group) else {
@@ -111,14 +115,14 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
         leftovers::record(group, at, operation, skipped_nodes);
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         unlock_plugin(plugin, at, operation);
-        if succeeded {
+        if took_effect {
             record_installed_release(plugin, at, operation);
             // What an earlier removal left on the operation's nodes is wanted there again.
             leftovers::supersede(group, operation);
         }
     }
 
-    if succeeded {
+    if took_effect {
         history::record(group, at, operation);
     }
 }

@@ -114,7 +114,7 @@ fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallM
     Ok(())
 }
 
-/// The first option on the command line that cannot be used with several plugins.
+/// Names one of the given options that cannot be used with several plugins, if there is any.
 pub fn single_plugin_option(args: &InstallArgs) -> Option<&'static str> {
     if let Some(option) = args.source.single_plugin_option() {
         Some(option)

@@ -146,11 +146,11 @@ impl Snapshot {
         self.walk(root, prefix.as_bytes(), ROOT_DEPTH, visit)
     }
 
-    /// Looks a database up in the main tree. A missing one reads as an empty one.
+    /// The root of the first database whose name begins with `database`. An exact match sorts
+    /// first. Without any match, it is the root of an empty database.
     fn find_root_page(&self, database: &str) -> Option<u64> {
         let mut root_page: Option<u64> = None;
         self.walk(self.root, database.as_bytes(), ROOT_DEPTH, &mut |record| {
-            // `walk` also visits longer names. The exact name sorts first, so keep the first match.
             if root_page.is_none() {
                 root_page = u64_at(record, offset::ROOT_PAGE);
             }

@@ -53,6 +53,7 @@ impl ConfigWorker {
         // confirmation, so that no lapse after the confirmation goes unnoticed.
         let window = WriteWindow::new(&self.lease);
         let will_write = changes_entities || edit.is_some();
+        // Every round that writes must ask: the leader can reassign a task while the lease lasts.
         if must_confirm_task(will_write) {
             self.exchange.confirm(task).await?;
         }
@@ -142,7 +143,7 @@ impl ConfigWorker {
         window: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<WriteOutcome, Failure> {
-        // This fails if the lease has lapsed since the window was opened.
+        // Move the window's end to that of the renewed lease, or fail if it has already closed.
         window.extend()?;
         let Some(body) = &write.body else {
             self.gateway.delete_entity(&write.id).await?;

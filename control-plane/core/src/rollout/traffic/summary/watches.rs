@@ -102,17 +102,18 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
 
     let (judged_nodes, unmeasured_nodes) = judge_nodes(round, &coverage.watched_nodes);
     let routes = RouteCoverage::collect(round.state, &judged_nodes);
-    let mut clauses = match &routes {
+    let route_clauses = match &routes {
         Some(routes) if routes.is_unvisited() => vec![describe_unvisited(round.operation, routes)],
         Some(routes) => routes.describe_requests(),
         None => Vec::new(),
     };
-    if !watches.is_empty() {
+    let totals = (!watches.is_empty()).then(|| {
         let errors = describe_plugin_errors(round, &plugin_errors);
-        let route_clauses = &clauses;
-        let totals = describe_whole_nodes(round, watches, &judged_nodes, errors, route_clauses);
-        clauses.push(totals);
-    }
+        describe_whole_nodes(round, watches, &judged_nodes, errors, &route_clauses)
+    });
+
+    let mut clauses = route_clauses;
+    clauses.extend(totals);
     clauses.extend(describe_timer_errors(&timer_errors));
     clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
     clauses.extend(describe_measurements(&judged_nodes, routes.as_ref()));
@@ -156,7 +157,8 @@ fn could_add_probe(round: &PlanningRound<'_>, nodes: &[JudgedNode<'_>]) -> bool 
     operation.policy.probes.is_empty() && is_plain_install && has_proxy
 }
 
-/// Describes all requests of the nodes, and the plugin's `errors`.
+/// Describes all requests of the nodes, and the plugin's `errors`. In the summary, this total
+/// follows the `route_clauses`, which count only the requests on the plugin's routes.
 fn describe_whole_nodes(
     round: &PlanningRound<'_>,
     watches: &[&Watch],

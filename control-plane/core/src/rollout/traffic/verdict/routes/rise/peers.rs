@@ -70,12 +70,12 @@ impl<'a> Evidence<'a> {
         let rise = self
             .share(self.since)
             .rise_over(self.share(self.before.counts));
-        let margin = 0.0;
+        let no_margin = 0.0;
         shares::is_shared_by_peers(
             rise,
             self.share(self.peers_before),
             self.share(self.peers_since),
-            margin,
+            no_margin,
         )
     }
 
@@ -126,15 +126,15 @@ impl<'a> Evidence<'a> {
         if may_be_outage && !is_omitted_by_all {
             return false;
         }
-        self.has_waited_enough_for_peers(sample)
+        self.is_total_failure_after_grace(sample)
     }
 
     fn differs_from_peers_beyond_chance(&self, sample: RouteCounts) -> bool {
         let on_peers = self.share(self.peers_since);
-        // A symptom that is new on a peer may be the first sign of a shared outage, so be stricter.
         let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
-        // The leader repeats this test about `JUDGEMENTS` times, and each try may be a false alarm.
-        // So divide the limit (Bonferroni). `count_tries` is 1 if every request was hit.
+        // Each repetition of this test may be a false alarm, so the limit is divided by the tries
+        // (Bonferroni): usually `JUDGEMENTS`, but 1 if every request was hit. A symptom that is new
+        // on a peer may be the first sign of a shared outage, so it always gets the strict limit.
         let tries = if is_new_on_peers {
             JUDGEMENTS
         } else {
@@ -146,7 +146,7 @@ impl<'a> Evidence<'a> {
     /// Whether to blame the change although the peers have hardly any requests on the route. After
     /// a grace period, it is enough that every request here has had the symptom: an outage would
     /// hardly begin at the very moment of the change.
-    fn has_waited_enough_for_peers(&self, sample: RouteCounts) -> bool {
+    fn is_total_failure_after_grace(&self, sample: RouteCounts) -> bool {
         let watched_ms = self.change.node.measured_at.since(self.change.from);
         let on_peers = self.share(self.peers_since);
         let is_unused_on_peers = on_peers.total == 0 && self.share(self.peers_before).total == 0;

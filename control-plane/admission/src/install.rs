@@ -76,15 +76,16 @@ pub(super) fn install_revision(
     // Any change of an installed plugin is an upgrade, even one of only its method or target.
     if let Some(plugin_record) = plugin_record
         && let Some(previous) = previous
-        && let Some(installed) = state.releases.get(&previous.release)
+        && let Some(previous_release) = state.releases.get(&previous.release)
     {
         change.kind = OperationKind::Upgrade;
         if !request.allow_downgrade {
-            ensure_no_downgrade(&change.plugin, &installed.version, &version)?;
+            ensure_no_downgrade(&change.plugin, &previous_release.version, &version)?;
         }
         ensure_not_partial(state, &change, plugin_record)?;
     }
 
+    // The closure plans the steps for the target nodes.
     let mut operation =
         change.into_operation(sources, version, wanted, previous, |nodes, waves| {
             runbook::install(state, &order::canaries_first(sources, nodes), waves)

@@ -51,17 +51,17 @@ impl Agent {
             record.last_reload = Some(Timestamp::now());
         });
 
-        // Read the rollback target only now. If `place_files` has overwritten its files, it has
-        // also pointed it at the agent's own copies of them.
-        let before = self.ledger.record().proven.clone();
+        // `observed.proven` has the same releases, but its link directory may be outdated: before
+        // `place_files` overwrites files that a rollback needs, it links copies of them instead.
+        let rollback_target = self.ledger.record().proven.clone();
         let outcome = self
-            .change_kong(plugins, &wanted, &before, spec, observed)
+            .change_kong(plugins, &wanted, &rollback_target, spec, observed)
             .await;
 
         // A LuaRocks tree that kctl shares with others holds only one release of a plugin. After a
         // failure, the former release has to be installed there again.
         if outcome.is_err() {
-            self.restore_shared_trees(&before).await;
+            self.restore_shared_trees(&rollback_target).await;
         }
 
         match outcome {
@@ -110,7 +110,7 @@ impl Agent {
         match error {
             EnactError::Waiting(failure) => self.retry_all_later(plugins, &failure),
             EnactError::Refused(failure) | EnactError::RolledBack(failure) => {
-                self.give_up(plugins, &failure)
+                self.record_failed_attempt(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
                 // `rollback_due` makes the main loop retry the rollback. Give it up instead if its
@@ -120,13 +120,13 @@ impl Agent {
                     let has_untried_releases = record.next_start.is_awaited();
                     record.rollback_due = !has_untried_releases;
                 });
-                self.give_up(plugins, &failure);
+                self.record_failed_attempt(plugins, &failure);
             }
         }
     }
 
     /// Records a failure. If several plugins failed together, each is first retried alone.
-    fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
+    fn record_failed_attempt(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
         let mut is_final = false;
         self.ledger.update("ledger.failed", |record| {
             is_final = record.attempts.give_up(plugins, failure)
@@ -156,7 +156,9 @@ fn record_proof(
         .retain(|plugin| !plugins.contains_key(plugin));
     for (plugin, grant) in plugins {
         // After the rollback of a takeover, the plugin belongs to the user again.
-        if spec_of(spec, plugin).is_some_and(|spec| record.takeovers.gives_back(plugin, spec)) {
+        if let Some(plugin_spec) = spec_of(spec, plugin)
+            && record.takeovers.gives_back(plugin, plugin_spec)
+        {
             record.managed.remove(plugin);
         }
         record.attempts.succeed(plugin, *grant);
@@ -204,7 +206,7 @@ fn record_ownership(
         .any(|name| name == plugin.as_str());
     let is_newly_managed = record.managed.insert(plugin.clone());
     let is_takeover = is_newly_managed && is_listed;
-    if let Some(spec) = spec_of(spec, plugin) {
-        record.takeovers.record_change(plugin, spec, is_takeover);
+    if let Some(plugin_spec) = spec_of(spec, plugin) {
+        record.takeovers.record_change(plugin, plugin_spec, is_takeover);
     }
 }

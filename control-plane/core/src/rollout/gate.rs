@@ -7,6 +7,9 @@
 //! 3. a person has approved the wave, if the policy asks for that.
 //!
 //! A person who *promotes* the wave skips all three.
+//!
+//! A verified node with a problem normally has the policy's *node deadline* to recover. A bake
+//! demands unbroken health, so with one, a problem of Kong or the plugin fails the node sooner.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +24,8 @@ use super::round::{PlanningRound, WaveGate};
 use super::waiting::{self, WaitingOn};
 use crate::state::operation::{NodeStep, Operation, OperationPause, PauseCause, Step, StepKind};
 
-/// How long a Kong may be unready while its wave bakes, for example because it reloads for another
-/// plugin. Without a bake, the node deadline applies.
-const UNREADY_MS: u64 = 10_000;
+/// How long a Kong may be unready during a bake, for example to reload for another plugin.
+const MAX_UNREADY_IN_BAKE_MS: u64 = 10_000;
 
 /// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. A wave
 /// that a user has promoted may always pass. Adds the reasons for waiting to `round.waiting`.
@@ -61,7 +63,7 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 }
 
 fn needs_health_check(operation: &Operation, wave: &Step) -> bool {
-    // The check guards the next step, so the last step has none.
+    // The check and the bake only hold back the next step, so the last step has neither.
     let has_next_step = operation.cursor + 1 < operation.steps.len();
     if !has_next_step {
         return false;
@@ -173,7 +175,7 @@ fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem
 
     let policy = &round.operation.policy;
     let limit_ms = if policy.bake_ms > 0 {
-        UNREADY_MS
+        MAX_UNREADY_IN_BAKE_MS
     } else {
         policy.node_deadline_ms
     };
@@ -267,7 +269,7 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
 }
 
 fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
-    // Ephemeral nodes may leave while the operation is paused.
+    // Ephemeral nodes may leave while the operation is paused. `churn` is its record of them.
     let has_ephemeral_nodes = operation.churn.is_some();
     let have_nodes_gone = has_ephemeral_nodes
         && operation

@@ -167,7 +167,8 @@ fn find_unpropagated_write(
     node: &NodeId,
     report: &ConfigReport,
 ) -> Option<Failure> {
-    // To *heal* is to write the stored configurations again, because Kong's differ from them.
+    // If the comparison finds that Kong's configurations differ from the stored ones, the node
+    // writes those again. It reports that write as `healed`.
     let node_time = report.healed.as_ref()?.at;
     // Convert from the node's clock to the leader's. Traffic reports give the offset between them.
     let written_at = match NodeTraffic::of(round.fleet, node) {

@@ -31,11 +31,11 @@ pub(super) fn record(
     leaving_nodes: Vec<NodeId>,
 ) {
     let mut nodes = leaving_nodes;
-    nodes.extend(find_excused_nodes(operation));
+    nodes.extend(find_uncleaned_nodes(operation));
 
-    // A container (an *ephemeral* node) that arrived during the operation may have failed to remove
-    // the plugin while it was in use. So give the existing leftovers new grants, which makes their
-    // agents try again. Only an operation that has met such nodes has a record of their `churn`.
+    // A container (an *ephemeral* node) may have arrived with the plugin as a leftover, and failed
+    // to remove it while Kong still had configurations of it. A new grant makes its agent retry.
+    // `churn` tracks such nodes, and exists only once the operation has met one.
     let has_met_ephemeral_nodes = operation.churn.is_some();
     if has_met_ephemeral_nodes
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
@@ -49,8 +49,8 @@ pub(super) fn record(
     }
 }
 
-/// Finds the nodes that the operation went on without, except ephemeral nodes that have gone.
-fn find_excused_nodes(operation: &Operation) -> Vec<NodeId> {
+/// Finds the nodes on which the operation may have left files, except those that have gone.
+fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = operation.interventions.excused.keys().cloned().collect();
 
     // The leader may end a rollback before a node has deleted its files (`Unstage`). That excuse is

@@ -41,7 +41,7 @@ impl Kong {
         let mut attempt = 1;
         loop {
             let (conf, edited) = self.read_and_edit_conf(change)?;
-            // A kong.conf that does not exist yet is written even without an edit.
+            // If the node has no kong.conf, `conf.text` is a template that is not on the disk yet.
             if edited == conf.text && !conf.is_new {
                 return Ok(());
             }

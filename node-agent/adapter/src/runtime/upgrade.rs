@@ -88,13 +88,15 @@ fn find_oldest_worker(tree: &ProcessTree) -> Option<ProcessId> {
 
 impl Kong {
     /// Compares the running Kong with the one on the disk, and adds the warning of the last test to
-    /// `observation`. `may_infer_version` is set if Kong runs without an API that tells its
-    /// version. `observation` then gets the inferred version, or else the one on the disk.
+    /// `observation`.
+    ///
+    /// With `may_report_guess`, an `observation` without a version gets the inferred one, or else
+    /// the one on the disk. That is for a Kong without an Admin API, not for one whose API fails.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
         on_disk: Option<KongVersion>,
-        may_infer_version: bool,
+        may_report_guess: bool,
         observation: &mut KongObservation,
     ) {
         let mut state = self.runtime.upgrade();
@@ -112,7 +114,7 @@ impl Kong {
             id: find_oldest_worker(tree).unwrap_or(tree.master),
             version: running,
         });
-        if reported_version.is_none() && may_infer_version {
+        if reported_version.is_none() && may_report_guess {
             observation.facts.version = running.unwrap_or(on_disk).to_string();
         }
 

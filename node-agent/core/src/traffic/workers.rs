@@ -80,9 +80,10 @@ impl Workers {
         });
     }
 
-    /// Whether the pid is unknown. `predecessors` are the workers from before the agent's reload.
     fn is_new(&self, pid: i32, sample: &TrafficSample) -> bool {
-        !self.is_serving(pid) && !sample.predecessors.contains(&pid) && !self.was_replaced(pid)
+        let is_tracked = self.is_serving(pid) || self.was_replaced(pid);
+        let predates_agents_reload = sample.predecessors.contains(&pid);
+        !is_tracked && !predates_agents_reload
     }
 
     /// New workers mean a reload if the agent has announced one, or if nothing else explains them.
@@ -106,7 +107,8 @@ impl Workers {
     /// Marks the workers so far as replaced, and switches to the announced releases.
     fn record_reload(&mut self, sample: &TrafficSample, now: Timestamp) {
         let mut former_pids = self.serving.clone();
-        // Before its own reload, the agent lists the workers. No sample may have seen some of them.
+        // `predecessors` are the workers that the agent listed just before its own reload. Some may
+        // have started after the last sample, and so be missing from `serving`.
         if self.is_reload_announced() {
             former_pids.extend(
                 sample

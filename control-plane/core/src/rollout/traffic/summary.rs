@@ -61,6 +61,7 @@ pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<St
     match step.kind {
         StepKind::Enable => Some(watches::describe_release(round, step)),
         StepKind::Disable => Some(describe_removal(round)),
+        // The rollback of a removal has no new release whose harm could be described.
         StepKind::Restore if round.operation.kind != OperationKind::Remove => {
             describe_rollback(round)
         }
@@ -104,6 +105,7 @@ pub(super) fn describe_group_change(
 
     let routes = RouteCoverage::collect(state, nodes);
     let mut clauses = match &routes {
+        // Without any request, "no traffic seen" below says this already.
         Some(routes) if routes.is_unvisited() && total.requests > 0 => {
             vec![format!("no request seen on {}", routes.name_routes())]
         }

@@ -256,15 +256,16 @@ pub enum Command {
         replaces: Option<Grant>,
     },
     /// Kong has the newest configurations, except those that it rejected. The node answered the
-    /// grant `answer`. The comparison left out the plugins `except`.
+    /// grant `answer`.
     ConcludeConfigs {
         group: GroupName,
         answer: Grant,
         refused: BTreeMap<String, Failure>,
+        /// The plugins that the node skipped, because they are being removed or not installed.
         except: BTreeSet<String>,
     },
-    /// Stops checking traffic for harm from the newest revision of the configurations, or records
-    /// that the revision cannot be undone.
+    /// Records whether the newest revision of the configurations has harmed traffic. The leader
+    /// undoes a harmful one; if it has to give that up, this command records why.
     ConcludeWatch {
         group: GroupName,
         revision: u32,

@@ -123,19 +123,20 @@ impl<'a> Batches<'a> {
                 let shared_rock = self.shared_rocks.get(&rock.name);
                 Ok(shared_rock.is_none_or(|shared| shared == rock))
             }
-            Reference::Path(path) => {
-                let is_directory_or_rock = path.is_dir()
-                    || path
-                        .extension()
-                        .is_some_and(|e| e == "rock" || e == "rockspec");
-                // Other files may be bundles. Also, once the batch has a rock from a server, kctl
-                // downloads the dependencies of all its plugins. For a local plugin, that is
-                // allowed only from servers that the user has chosen.
-                Ok(is_directory_or_rock && Servers::open(servers, &Terminal)?.is_chosen_by_user())
-            }
+            Reference::Path(path) if may_be_bundle(path) => Ok(false),
+            // Once the batch has a rock from a server, kctl downloads the dependencies of all its
+            // plugins. For a local plugin, that is allowed only from servers that the user chose.
+            Reference::Path(_) => Ok(Servers::open(servers, &Terminal)?.is_chosen_by_user()),
             Reference::Url(_) => Ok(false),
         }
     }
+}
+
+fn may_be_bundle(path: &Path) -> bool {
+    let is_single_rock = path
+        .extension()
+        .is_some_and(|extension| extension == "rock" || extension == "rockspec");
+    !path.is_dir() && !is_single_rock
 }
 
 /// Finds the entry that asked for `package`, by the name of the plugin or of its rock. Falls back
@@ -155,16 +156,16 @@ pub fn find_entry<'a>(
     by_name.or(by_rock).unwrap_or(&entries[0])
 }
 
-/// Says where to fetch an entry from: `default_rock`, which [`find_rock`] gives for an entry
-/// without a source, or else the entry's source, relative to its decK file.
+/// Says where to fetch an entry from. An entry without a source needs `found_rock`, the result of
+/// [`find_rock`]. A source is relative to the entry's decK file.
 pub fn build_reference(
     entry: &PluginRequirement,
-    default_rock: Option<&RockOrigin>,
+    found_rock: Option<&RockOrigin>,
 ) -> Outcome<Reference> {
     let directory = Path::new(&entry.place.file)
         .parent()
         .unwrap_or(Path::new(""));
-    let reference = match default_rock {
+    let reference = match found_rock {
         Some(origin) => Reference::Rock(Requirement::any(&origin.rock)),
         None => Reference::parse(
             Path::new(entry.source.as_deref().unwrap_or_default()),

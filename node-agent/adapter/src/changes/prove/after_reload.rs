@@ -82,6 +82,26 @@ impl ReloadBaseline {
         self.tree.workers.iter().any(|old| old.id == worker)
     }
 
+    /// Whether the worker started after the baseline. Allows one tick for rounding.
+    fn is_new(&self, worker: ProcessId) -> bool {
+        !self.has_worker(worker) && worker.started + 1 >= self.at
+    }
+
+    /// The size of the old worker set. A Kong that was down had no workers, but needs at least one.
+    fn worker_count(&self) -> usize {
+        self.tree.serving().count().max(1)
+    }
+
+    /// Fails while a new worker is still starting, or an old one still takes connections.
+    fn check_handover_finished(&self, tree: &ProcessTree) -> Result<(), Failure> {
+        let is_new = |worker: ProcessId| self.is_new(worker);
+        if tree.starting == 0 && tree.serving().all(is_new) {
+            return Ok(());
+        }
+        // Its error tells the progress, such as "2 of 4 workers are new".
+        check_worker_set(tree, self.worker_count(), is_new)
+    }
+
     /// Whether the master still loads the plugins, and so has forked no worker since the baseline.
     fn is_master_loading(&self, tree: &ProcessTree) -> bool {
         tree.starting == 0 && tree.serving().all(|worker| self.has_worker(worker))
@@ -269,24 +289,12 @@ impl Kong {
             return Err(Failure::new(Code::KONG_RESTARTED, message));
         }
 
-        // Allow one tick for the rounding of start times.
-        let is_new =
-            |worker: ProcessId| !baseline.has_worker(worker) && worker.started + 1 >= baseline.at;
-        // A Kong that was down had no workers, but needs at least one.
-        let old_count = baseline.tree.serving().count().max(1);
-        let is_replacement_unfinished = tree.starting > 0 || !tree.serving().all(is_new);
-        if is_replacement_unfinished {
-            // `check_worker_set` rejects an unfinished set whatever size it expects, so this
-            // returns its error. Passing the old size spares each poll from reading the real one
-            // below.
-            check_worker_set(tree, old_count, is_new)?;
-        }
+        // Check the processes first, so that polls during the handover read no configuration.
+        baseline.check_handover_finished(tree)?;
+
         let prepared = self.read_prepared()?;
-        check_worker_set(
-            tree,
-            prepared.worker_processes().unwrap_or(old_count),
-            is_new,
-        )?;
+        let expected = prepared.worker_processes().unwrap_or(baseline.worker_count());
+        check_worker_set(tree, expected, |worker| baseline.is_new(worker))?;
         Ok(prepared)
     }
 

@@ -103,6 +103,7 @@ impl ConfFile {
 
     /// Checks that the file may be replaced, or creates the directory for a new one.
     fn place_to_write(&self) -> Result<Place, Failure> {
+        // Only a file that was read from the disk has a place already.
         let Some(place) = self.resolved_place() else {
             tracing::info!(
                 path = %self.target.display(),

@@ -72,10 +72,17 @@ impl PreflightRunner<'_> {
         parsed: ParseOutcome,
         boot_check: BootCheck,
     ) -> Result<Checked, Failure> {
-        if self.check_declarative_file(&parsed)? == DeclarativeCheck::NeedsLicence {
-            return self
-                .decide_without_boot(settings, parsed, missing_licence())
-                .await;
+        // The boot check cannot overrule a rejected file, because its Kong starts without the file.
+        if let Some(file) = self.declarative_file
+            && let ParseOutcome::ConfigsRejected(reason) = &parsed
+        {
+            if kong_messages::is_about_licence(reason) {
+                return self
+                    .decide_without_boot(settings, parsed, missing_licence())
+                    .await;
+            }
+            let message = format!("Kong rejects {}: {reason}", file.display());
+            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
         }
         if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
             return Ok(Checked::PARSED);
@@ -125,21 +132,6 @@ impl PreflightRunner<'_> {
         }
     }
 
-    /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
-    /// licence. The boot check cannot overrule this, because its Kong starts without the file.
-    fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<DeclarativeCheck, Failure> {
-        if let Some(file) = self.declarative_file
-            && let ParseOutcome::ConfigsRejected(reason) = parsed
-        {
-            if kong_messages::is_about_licence(reason) {
-                return Ok(DeclarativeCheck::NeedsLicence);
-            }
-            let message = format!("Kong rejects {}: {reason}", file.display());
-            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
-        }
-        Ok(DeclarativeCheck::NotRejected)
-    }
-
     /// Whether the list fails whatever the parse check would say.
     fn is_final(&self, boot_failure: &Failure) -> bool {
         self.rigor == Rigor::StrictBoot && !is_missing_licence(boot_failure)
@@ -161,15 +153,6 @@ impl PreflightRunner<'_> {
         );
         Failure::new(Code::NO_PREFLIGHT, message)
     }
-}
-
-/// What the parse check says about the declarative file, short of rejecting it.
-#[derive(PartialEq, Eq)]
-enum DeclarativeCheck {
-    /// Kong Enterprise cannot judge the file without a licence.
-    NeedsLicence,
-    /// Also the result for a node without such a file.
-    NotRejected,
 }
 
 fn missing_licence() -> Failure {

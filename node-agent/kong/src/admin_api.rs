@@ -333,16 +333,16 @@ impl AdminApi {
         // Kong's validators quote values, which may be secret, and read-only users see the message.
         // Mask the values before the message is shortened, because a cut value would not match.
         let sent = serde_json::from_str(&entity.body).unwrap_or_default();
-        let body = Secrets::all()
+        let message = Secrets::all()
             .scrub(&sent, &error_message(&body))
             .into_bytes();
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
-            _ if is_refusal(status) && !error_excerpt(&body).contains(phrases::NOT_ENABLED) => {
-                Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&body)))
+            _ if is_refusal(status) && !error_excerpt(&message).contains(phrases::NOT_ENABLED) => {
+                Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&message)))
             }
-            _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
+            _ => Err(status_failure(&format!("PUT {path}"), status, &message)),
         }
     }
 

@@ -147,11 +147,10 @@ async fn look_up_for_ephemeral_node(
         }
     }
 
-    // The sources that need no registration come last, each twice: with the credentials from
-    // before, and with the current ones. Registering may have exchanged the join token for a
-    // certificate, and so used the token up.
-    unregistered_sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
-    for source in unregistered_sources {
+    // The sources that need no registration come last. Registering may have used up their join
+    // token in exchange for a certificate, so add them once more with the current credentials.
+    let renewed_sources = unregistered::list_sources(config, &identity).unwrap_or_default();
+    for source in unregistered_sources.into_iter().chain(renewed_sources) {
         lookup.sources.push(Box::new(source));
     }
     lookup
@@ -233,31 +232,26 @@ async fn register(
     ledger: &mut Ledger,
     status: NodeStatus,
 ) -> SpecLookup {
-    let (certificates, join_failure) =
-        match join_cluster(config, &ledger.record().nonce, wait).await {
-            Ok(certificates) => (Ok(certificates), None),
-            Err(join_failure) => {
-                // A failed join must not keep Kong from starting. Still try a session, without a
-                // certificate; if that fails too, the caller gets `join_failure` as the reason.
-                let empty = Certificates::from_material(config.node.clone(), Material::default());
-                (empty, Some(join_failure))
-            }
-        };
-
+    let join_outcome = join_cluster(config, &ledger.record().nonce, wait).await;
     let mut sources = Vec::new();
-    let outcome = match certificates {
+    let outcome = match join_outcome {
         Ok(certificates) => {
             receive_spec(config, certificates, wait, ledger, status, &mut sources).await
         }
-        Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
-    };
-    let no_spec_reason = match outcome {
-        Ok(()) => None,
-        // If joining has failed, report that: it is the cause of the later failure.
-        Err(session_failure) => Some(join_failure.unwrap_or(session_failure)),
+        // A failed join must not keep Kong from starting, so try a session without a certificate.
+        // If that fails too, report the failed join, which is the cause.
+        Err(join_failure) => {
+            let Ok(empty) = Certificates::from_material(config.node.clone(), Material::default())
+            else {
+                return SpecLookup::failed(join_failure);
+            };
+            receive_spec(config, empty, wait, ledger, status, &mut sources)
+                .await
+                .map_err(|_session_failure| join_failure)
+        }
     };
     SpecLookup {
-        no_spec_reason,
+        no_spec_reason: outcome.err(),
         sources,
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn judge(
         return Judgement::Decided(Verdict::Excused);
     }
 
-    // A held node returns before the deadline is checked, so it cannot time out.
+    // The hold is checked before the deadline, so that a held node cannot time out.
     if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
         return Judgement::Waiting(hold);
     }
@@ -108,7 +108,7 @@ fn can_go_on_without(
     answer: Option<&PluginStatus>,
     dispatched_at: Timestamp,
 ) -> bool {
-    // Older members would not record that such a node may still have the plugin.
+    // Older members would not record that the excused node may still have the plugin.
     if round.state.feature_level < Level::THREE {
         return false;
     }

@@ -27,7 +27,8 @@ const UNSTAGE_DEADLINE_MS: u64 = 30_000;
 /// run for days.
 const OLD_WORKERS_DEADLINE_MS: u64 = 2_000;
 
-/// Whether the rollback goes on without a node that has not deleted its files yet.
+/// Whether the rollback goes on without a node that has not deleted its files yet. `answer` is what
+/// its agent has reported about the plugin in this step.
 pub(super) fn can_leave_files_behind(
     round: &PlanningRound<'_>,
     step: &Step,

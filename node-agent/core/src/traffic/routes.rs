@@ -233,7 +233,9 @@ impl RouteRecorder {
     fn record_delayed(&mut self, batch: &Answers, sent_at: Timestamp) {
         let counted_at = sent_at.min(self.now);
         self.note_request(counted_at);
-        if !self.overlaps_gap(sent_at, counted_at) {
+        let mut begun_gaps = self.gaps.iter().filter(|gap| gap.after < self.now);
+        let was_sent_in_gap = begun_gaps.any(|gap| gap.after < sent_at && sent_at <= gap.until);
+        if !was_sent_in_gap {
             self.ledger.record(batch.route, batch.counts, counted_at);
         }
     }

@@ -25,7 +25,7 @@ const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 /// The most tokens in the state, including revoked and expired ones.
 const MAX_STORED_TOKENS: usize = 2 * MAX_TOKENS;
 
-/// Whether the change was made already. It recognizes only these three kinds of change.
+/// Whether the change is known to repeat an earlier one, so that the audit log can leave it out.
 pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &AccessChange) -> bool {
     let tokens = &state.access.tokens;
     match change {
@@ -159,8 +159,8 @@ fn create_token(
 fn is_at_token_limit(state: &ClusterState, now: Timestamp, limit: usize) -> bool {
     let tokens = state.access.tokens.values();
     match state.feature_level {
-        // Older versions of kctl also counted ended tokens. Their logs must replay as they first
-        // did, so their feature levels keep that rule.
+        // Older versions of kctl had one fixed limit, and also counted ended tokens. Their logs
+        // must replay as they first did, so their feature levels keep that rule.
         Level::ONE | Level::TWO => tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS,
         _ => tokens.filter(|token| token.is_valid(now)).count() >= limit,
     }

@@ -153,18 +153,18 @@ fn ensure_no_operation(
     )))
 }
 
-/// Checks the report on which the leader forgets a leaving node. `answer` has the number of the
-/// agent start that sent it, and the grant that it quoted.
+/// Checks the report on which the leader forgets a leaving node. It is identified by its *boot*,
+/// the number of the agent start that sent it, and by the grant that it quoted.
 pub(super) fn ensure_report_is_current(
     state: &ClusterState,
     node: &NodeId,
-    answer: Option<(u64, Grant)>,
+    boot_and_grant: Option<(u64, Grant)>,
 ) -> Result<(), Rejection> {
     let not_leaving = || outdated(format!("node {node} is not leaving"));
     let record = state.nodes.get(node).ok_or_else(not_leaving)?;
     let current_grant = record.leaving_grant().ok_or_else(not_leaving)?;
     // Commands in older logs do not identify their report.
-    let Some((reported_boot, reported_grant)) = answer else {
+    let Some((reported_boot, reported_grant)) = boot_and_grant else {
         return Ok(());
     };
     // An agent that has restarted since may have another disk, which has plugins again.

@@ -19,6 +19,7 @@ use super::staged::Staged;
 use super::text::escape;
 
 const FIX_HINT: &str = "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
+/// `--network` lets the plugin both open connections and write files.
 const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
 
 /// The uncaught errors among `calls`.

@@ -33,7 +33,7 @@ impl Sources {
         now: Timestamp,
     ) {
         let failures = inputs.failures.as_ref();
-        let has_scrape = inputs.scrape.is_some();
+        let is_handover_review_due = lack == Lack::Hosts && inputs.scrape.is_some();
         let is_during_change = inputs
             .scrape
             .as_ref()
@@ -65,7 +65,7 @@ impl Sources {
         }
 
         let batches = self.merge_by_route(logged, scraped, lack, routes, now);
-        if lack == Lack::Hosts && has_scrape {
+        if is_handover_review_due {
             // With the new scrape, choose the source of each group for the next samples.
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
@@ -123,8 +123,8 @@ impl Sources {
         // Also drop the lines of each group whose routes all have counters. Listing the groups is
         // costly, so skip this in the usual case that no line is left.
         if !logged.is_empty() {
-            let scraped = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
-            logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
+            let covered = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
+            logged.retain(|batch| batch.route.is_some_and(|key| !covered.contains(&key)));
         }
     }
 

@@ -57,7 +57,7 @@ impl PluginPlanner<'_> {
             return false;
         }
         if self.spec.enabled.is_some() {
-            return self.observed.proof_holds && !self.has_drift_to_repair();
+            return self.observed.proof_holds && !self.has_edits_to_undo();
         }
         // The spec removes the plugin, but kctl does not remove one that others have listed.
         if self.is_foreign() {
@@ -67,7 +67,7 @@ impl PluginPlanner<'_> {
     }
 
     /// Whether others have changed the plugin's files or kong.conf, and the agent should undo that.
-    fn has_drift_to_repair(&self) -> bool {
+    fn has_edits_to_undo(&self) -> bool {
         let may_run_changed_files = self.observed.tainted.contains(self.plugin);
         self.observed.policy.heal && (may_run_changed_files || self.is_dropped_from_conf())
     }

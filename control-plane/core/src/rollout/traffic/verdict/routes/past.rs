@@ -51,21 +51,21 @@ impl Stretch {
 }
 
 /// Lists the stretches before the change at `at`, newest first. Skips the `reverted` periods,
-/// unless that leaves too few answers. `subject` is one route or a sum of routes. `node_time`
-/// converts the leader's times to the node's.
+/// unless that leaves too few answers. `subject` is one route or a sum of routes. `at` and
+/// `reverted` are on the leader's clock, and spans are on the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
     subject: Subject,
     at: Timestamp,
     reverted: &[Range<Timestamp>],
 ) -> Vec<Stretch> {
-    let changed_at = node.node_time(at);
+    let change_on_node_clock = node.node_time(at);
     let mut next_span_start = node.last_answer_before(at);
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(subject).iter().rev() {
         // A span that contains the change belongs to the side that has most of its time.
-        if find_middle(span) > changed_at {
+        if find_middle(span) > change_on_node_clock {
             continue;
         }
         // A stretch includes the idle time up to the next span.

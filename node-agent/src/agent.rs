@@ -202,7 +202,8 @@ impl Agent {
         self.execute(action, spec, &observed).await;
 
         // A change that has stored a new proven list has just passed its proof. Cache that, so that
-        // the next turn need not repeat it.
+        // the next turn need not repeat it. The observation from before the change supplies only
+        // the pid of Kong's master, which a reload keeps.
         let proven_now = &self.ledger.record().proven;
         if changes_running_kong && *proven_now != observed.proven {
             state

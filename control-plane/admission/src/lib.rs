@@ -90,8 +90,9 @@ macro_rules! operation_request {
 use operation_request;
 
 impl OperationRequest {
-    /// Builds the operation that installs or removes `subject`. `previous` is the release that it
-    /// replaces. `plan_steps` gets the target nodes and the sizes of the waves.
+    /// Builds the operation that installs or removes the release `subject`, whose version is
+    /// `version`. `previous` is the release that it replaces. `plan_steps` gets the target nodes
+    /// and the sizes of the waves.
     fn into_operation(
         self,
         sources: ViewSources<'_>,

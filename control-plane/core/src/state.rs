@@ -130,8 +130,8 @@ fn run_handler(
             reason: _,
         } => pruning::prune(state, &plugin, &releases, gives_up_undo),
         Command::StartOperation { operation } => {
-            let no_other_plugins = &[];
-            lifecycle::start(state, at, *operation, no_other_plugins)
+            let other_plugins_in_same_reload = &[];
+            lifecycle::start(state, at, *operation, other_plugins_in_same_reload)
         }
         Command::StartBatch { operations } => batch::start(state, at, operations),
         Command::Dispatch {

@@ -156,6 +156,7 @@ async fn report_culprit(
         }),
         plugin,
     };
+    // Only after a successful report can the log refer to `kctl status`.
     match unregistered::report_failed_start(config, &report).await {
         Ok(()) => tracing::error!(
             hint = "kctl status",

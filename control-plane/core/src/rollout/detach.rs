@@ -74,12 +74,13 @@ fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
         return None;
     }
 
-    let attempts = operation
+    let detach_steps = operation
         .steps
         .iter()
         .filter(|step| step.kind == StepKind::Detach)
         .count();
-    if attempts > MAX_RESTARTS {
+    let restarts = detach_steps.saturating_sub(1);
+    if restarts >= MAX_RESTARTS {
         return round.wait(waiting_on_recreated_entities(round, entity_count));
     }
     let no_error = None;
@@ -157,7 +158,7 @@ pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> O
     })
 }
 
-/// Whether the group has only data planes, which have no entities of their own.
+/// Whether the group has only data planes without an Admin API, so that no node can scan entities.
 ///
 /// Their Kong control plane had lost the plugin before this removal could begin. Either it is in
 /// another group, or a person has confirmed this with `--configs-gone`.

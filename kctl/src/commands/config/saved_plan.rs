@@ -25,7 +25,8 @@ use crate::file;
 
 /// The format of a plan that changes only configurations. It was compared with the present Kong.
 const COMPARISON_FORMAT: u32 = 1;
-/// The format of a plan that also lists plugins, or needs decK to create routes or services first.
+/// The format of a *forecast*: a plan for a Kong that may change first, because the user's files
+/// also say which plugins to install, or because decK has to create routes or services.
 /// It has its own number so that an older kctl rejects it.
 const FORECAST_FORMAT: u32 = 2;
 

@@ -91,7 +91,7 @@ impl Kong {
             return Err(Waiting(failure));
         }
 
-        match self.reload_unless_cancelled(plan, progress).await {
+        match self.reload_until_proven_or_given_up(plan, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure)) => {
                 self.restore_files(plan).await;
@@ -124,8 +124,8 @@ impl Kong {
         result
     }
 
-    /// Reloads and proves, but stops as soon as the agent cancels the change.
-    async fn reload_unless_cancelled(
+    /// Reloads and proves, but stops as soon as the agent gives up the proof.
+    async fn reload_until_proven_or_given_up(
         &self,
         plan: &ChangePlan<'_>,
         progress: Progress<'_>,
@@ -154,7 +154,7 @@ impl Kong {
         tokio::select! {
             biased;
             result = reload => result,
-            // The agent cancels only while the proof runs, which is safe to drop. Kong has got the
+            // The agent gives up only while the proof runs, which is safe to drop. Kong has the
             // signal by then, so this counts as a reload.
             () = self.changes.proof_given_up() => {
                 self.changes.count_reload();

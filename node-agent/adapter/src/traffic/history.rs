@@ -42,7 +42,9 @@ impl Kong {
     ) -> LogHistory {
         let mut lines =
             sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.traffic.routes());
-        prepare_past_batches(&mut lines);
+        // A batch without a time has no place in the history.
+        lines.batches.retain(|batch| batch.period.is_some());
+        blame_upstream_for_gateway_errors(&mut lines);
         let answers = sum_by_second(&lines);
         sampler.has_history = is_history_complete(sampler, prepared, &lines);
 
@@ -67,9 +69,7 @@ impl Kong {
     }
 }
 
-fn prepare_past_batches(lines: &mut Lines) {
-    // A batch without a time has no place in the history.
-    lines.batches.retain(|batch| batch.period.is_some());
+fn blame_upstream_for_gateway_errors(lines: &mut Lines) {
     // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
     // Past lines are not compared with that log, so blame the upstream for all.
     for batch in &mut lines.batches {

@@ -34,8 +34,8 @@ pub(super) struct Routes {
     schedule: Schedule,
     /// By the name of the watch.
     lookups: BTreeMap<String, Lookup>,
-    /// The keys that were given a 404 during the changes in progress, although Kong may have sent
-    /// it because no route matched.
+    /// The keys under which a 404 was counted that may instead be Kong's "no route matched".
+    /// Collected only while changes are in progress.
     keys_with_unclear_404: BTreeSet<RouteKey>,
     /// The watches that select a crowded key, so that their counts are incomplete.
     crowded_watches: BTreeSet<String>,
@@ -85,7 +85,9 @@ impl Routes {
         Some(matched_route.key)
     }
 
-    /// Whether a route for `target` spells out `segment`, the first segment of its path.
+    /// Whether a route for `target` spells out `segment`, the first segment of its path. For
+    /// `/plugins/1`, the route `/plugins` does, and the catch-all `/` does not. This tells requests
+    /// of clients from those to the Admin API, which may log to the same file.
     pub fn names_segment(&self, target: &[u8], segment: &str) -> bool {
         // The route that names it may not have been read yet.
         self.raise_need(Need::Traffic);

@@ -76,7 +76,8 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 pub struct ConfigCheck {
     /// The preflight masks these fields, in addition to the schema's secrets.
     pub secrets: BTreeSet<String>,
-    /// The change returns to a former release.
+    /// The change returns to a former release. If that holds for all plugins, the preflight may
+    /// pass although their configurations cannot be read.
     pub goes_back: bool,
     /// The release may drop any value. Otherwise it may drop only defaults.
     pub may_drop_values: bool,
@@ -125,7 +126,8 @@ pub trait Changes: Send + Sync {
     ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be
-    /// broken too.
+    /// broken too. So if the present list also fails, it is enough that `plugin` loads beside
+    /// Kong's bundled plugins.
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,

@@ -54,7 +54,7 @@ pub struct Recorder {
     activity: Activity,
     /// Uncaught errors, and exits of plugin servers.
     errors: Tally,
-    /// Errors that plugins have logged themselves.
+    /// Errors that plugins have logged themselves. They are kept only while they still occur.
     logged: Tally,
     pub routes: RouteRecorder,
 

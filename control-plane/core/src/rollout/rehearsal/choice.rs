@@ -61,7 +61,7 @@ struct Rank {
     /// How many rehearsals of the batch went to another node, or cannot run on this one.
     rehearsals_elsewhere: usize,
     suitability: Suitability,
-    /// Nodes whose preflights start a scratch Kong anyway (`false`) come first.
+    /// Some preflight of the batch would start no scratch Kong here. `false` ranks first.
     needs_extra_scratch_kong: bool,
 }
 
@@ -79,7 +79,7 @@ impl Rank {
                 .filter(|sibling| rehearses_elsewhere(sibling, node, status))
                 .count(),
             suitability: Suitability::of(&status.kong),
-            needs_extra_scratch_kong: !batch.all(|part| part.needs_scratch_kong_on(node)),
+            needs_extra_scratch_kong: batch.any(|part| !part.needs_scratch_kong_on(node)),
         }
     }
 }

@@ -149,7 +149,7 @@ impl<'a> NodeTraffic<'a> {
         findings.extend(self.find_side_effect(state, change.group, change.changed_at, peers));
         let on_routes = self.judge_changed_routes(state, change, peers);
         // Both branches keep all findings. The more telling list goes first, to win ties below.
-        if self.do_routes_differ_from_node(change) {
+        if self.do_routes_tell_more_than_node(change) {
             findings = locate_on_routes(findings, on_routes);
         } else {
             findings.extend(on_routes);
@@ -182,13 +182,14 @@ impl<'a> NodeTraffic<'a> {
 
     /// Whether the routes' figures tell more than the node's: several changed routes had requests,
     /// or the changed routes gave less than half of the node's answers.
-    fn do_routes_differ_from_node(&self, change: NodeChange<'_>) -> bool {
+    fn do_routes_tell_more_than_node(&self, change: NodeChange<'_>) -> bool {
         let changed_at = self.node_time(change.changed_at);
         self.select_routes(change.key).is_some_and(|routes| {
             let answers = routes.all.since(changed_at).answers();
             let on_changed_routes = routes.watched.total.since(changed_at).answers();
             let is_minor_part = 2 * on_changed_routes < answers;
-            routes.watched.listed.len() > 1 || is_minor_part
+            let routes_with_requests = routes.watched.listed.len();
+            routes_with_requests > 1 || is_minor_part
         })
     }
 

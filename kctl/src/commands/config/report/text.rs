@@ -89,9 +89,8 @@ impl DiffOutput {
         let plugins = self.count_plugin_changes().join(", ");
         let configs = self.count_config_changes().join(", ");
         let unchanged = format!("{} as in Kong", self.unchanged);
-        // If other steps of the command report on plugins, say what these counts are about.
-        let is_one_of_several_steps = self.is_one_step;
-        let title = if is_one_of_several_steps {
+        // As one step of a command that also changes plugins, say what these counts are about.
+        let title = if self.is_one_step {
             "Configurations: "
         } else {
             ""

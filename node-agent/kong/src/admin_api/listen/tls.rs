@@ -141,7 +141,8 @@ fn is_caused_by_unpinned_key(error: &(dyn std::error::Error + 'static)) -> bool 
 
 /// The certificates in a file; at least one.
 fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    // Certificates are public, and nothing else in the file is used.
+    // Reading with the agent's own rights, which may be root's, reveals no secret: only the
+    // file's certificates are used, and they are public.
     let text = Rights::own().read(file).map_err(|e| invalid(file, e))?;
     let chain = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     chain
@@ -168,7 +169,8 @@ fn invalid(file: &Path, why: impl Display) -> Failure {
 #[derive(Debug)]
 struct PinnedKeyVerifier {
     address: SocketAddr,
-    /// `None` accepts any certificate. That is for requests that name a host of the proxy.
+    /// `None` accepts any certificate. That is for requests that name a host of the proxy: Kong
+    /// then shows one of its certificate entities, which the agent does not know.
     files: Option<Vec<PathBuf>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

@@ -39,9 +39,11 @@ pub enum Intervention {
         from: usize,
         steps: Vec<Step>,
     },
-    /// `kctl plugin undo` while the operation is already rolling back. It only records the
-    /// request's id. Otherwise a retry of that request could undo the change before this one too.
-    /// If the operation is a dry run, the undo ends it instead, in any phase.
+    /// `kctl plugin undo` where no rollback has to start; any other undo arrives as `Abort`.
+    ///
+    /// - A dry run just ends.
+    /// - An operation that is already rolling back goes on. The request's id is recorded, so that
+    ///   a retry of the request does not undo the previous operation too.
     Undo,
 }
 

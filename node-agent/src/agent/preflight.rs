@@ -53,7 +53,7 @@ impl Agent {
             .map(|spec| rehearsals::select(plugins, &wanted, spec, observed))
             .unwrap_or_default();
         let mut outcome = self
-            .run_scratch_kong(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
+            .link_and_test(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
             .await;
 
         if let Err(failure) = &outcome
@@ -70,7 +70,7 @@ impl Agent {
             // Not durable: after a power loss the preflight runs again.
             Ok(PreflightEnd::Passed(check)) => self.ledger.update_in_memory(|record| {
                 let attempts = &mut record.attempts;
-                pass_running_releases(attempts, plugins, spec, observed);
+                exempt_running_releases(attempts, plugins, spec, observed);
                 attempts.record_passed_preflight(plugins, &wanted, how);
                 attempts.record_check(plugins, &wanted, check);
                 attempts.record_rehearsals(plugins, &rehearsals.reports);
@@ -108,7 +108,7 @@ impl Agent {
     }
 
     /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
-    async fn run_scratch_kong(
+    async fn link_and_test(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
         wanted: &mut WantedPlugins,
@@ -184,9 +184,9 @@ fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
     purpose == Purpose::Rescue && preflight::is_inconclusive(&failure.code)
 }
 
-/// Counts the releases that Kong runs now as passed, so that a rollback to them does not have to
-/// wait for a preflight. That applies only to those that the spec still enables.
-fn pass_running_releases(
+/// Spares a rollback the preflight of the releases that Kong runs now and the spec still enables.
+/// The running Kong shows that they load, so they count as having passed [`Preflight::Parse`].
+fn exempt_running_releases(
     attempts: &mut Attempts,
     plugins: &BTreeMap<PluginName, Grant>,
     spec: Option<&NodeSpec>,

@@ -15,7 +15,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus, Purpose, Stage};
 
 use super::fleet::{Fleet, current_report};
-use super::proof;
+use super::proof::is_foreign;
 use super::round::PlanningRound;
 use super::waiting::{WaitingOn, format_reason};
 use crate::desired::node_spec;
@@ -117,7 +117,7 @@ fn plan_forgetting_node(
     }
     let change = NodeChange::Forget {
         proof,
-        // The start of the agent, and the grant, that the proof comes from.
+        // Identifies the report behind the proof. `boot` grows with each restart of the agent.
         answer: Some((record.boot, grant)),
     };
     Some(Command::ChangeNode {
@@ -180,5 +180,5 @@ fn is_removed(plugin: &PluginStatus) -> bool {
     }
     // A copy that others have installed may stay.
     let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
-    is_absent || proof::is_foreign(plugin)
+    is_absent || is_foreign(plugin)
 }

@@ -101,10 +101,7 @@ impl Audit {
         if detail.len() < MIN_INTERNED_LENGTH {
             return detail;
         }
-        let existing = self
-            .recent
-            .iter()
-            .rfind(|record| record.detail.len() == detail.len() && record.detail == detail);
+        let existing = self.recent.iter().rfind(|record| record.detail == detail);
         existing.map_or(detail, |record| record.detail.clone())
     }
 

@@ -200,12 +200,14 @@ pub(super) fn register_release(
     // Dry runs may have left two kinds of records: this version with other files, and these files.
     drop_provisional_releases_of_version(state, &release);
     replace_provisional_record(state, at, &release);
+
     // If these files are registered already, keep that record, even if it has another version.
     let stored = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
         retained: false,
         ..release
     });
+    // A record that was just inserted has all signatures of the upload. An older one may not.
     if !new_signatures.is_subset(&stored.signatures) {
         stored.signatures.extend(new_signatures);
         if evicts_signatures(state.feature_level) {

@@ -27,7 +27,7 @@ use super::model::{ClusterState, Node};
 use super::operation::{Excuse, Operation, OperationKind, Phase, Step, StepKind, Verdict};
 pub use super::stored::churn::{Churn, Departure};
 
-/// Takes the node out of the operations of its group. Does nothing for an unknown node.
+/// Takes a node that has ended, was replaced or has fallen silent out of its group's operations.
 pub(super) fn record_departure(
     state: &mut ClusterState,
     at: LogStamp,
@@ -50,7 +50,7 @@ pub(super) fn record_departure(
         // An excuse would keep the node out of the steps if it returns.
         operation.interventions.excused.remove(node);
 
-        // Finished steps keep their entries. `departed` marks those whose node no longer exists.
+        // Finished steps keep their entries. `departed` marks those whose node has gone.
         let is_in_finished_step = operation.is_in_any_step(node);
         let churn = operation.churn.get_or_insert_default();
         if is_in_finished_step {
@@ -107,7 +107,7 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
         .flat_map(|group| group.plugins.values());
     for id in plugins.filter_map(|plugin| plugin.operation.as_ref()) {
         if let Some(operation) = state.operations.get_mut(id)
-            && has_empty_step(operation)
+            && needs_refill(operation)
         {
             let have_waves_changed = refill_current_step(operation);
             if have_waves_changed {
@@ -173,7 +173,7 @@ fn move_one_waiting_node(later_steps: &mut [Step], empty_wave: &mut Step) -> boo
 
 /// Whether the operation is an install among ephemeral nodes, and its current step has no node but
 /// excused ones.
-fn has_empty_step(operation: &Operation) -> bool {
+fn needs_refill(operation: &Operation) -> bool {
     let involves_ephemeral_nodes = operation.churn.is_some();
     if !involves_ephemeral_nodes {
         return false;
@@ -194,7 +194,7 @@ fn has_empty_step(operation: &Operation) -> bool {
 /// Whether the current step has no node, and no node of an earlier wave is left to show that the
 /// release runs. Nodes that are leaving the cluster do not count.
 pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
-    has_empty_step(operation)
+    needs_refill(operation)
         && !state
             .staying_nodes_of(&operation.group)
             .any(|(node, record)| is_verified(operation, StepKind::Enable, node, record))
@@ -247,7 +247,7 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
         if is_absent {
             churn.absent.insert(node.clone());
         } else {
-            // Its Kong may still serve, so it counts among the operation's nodes again.
+            // Its silence counted as a departure. Take that back, because its Kong may still serve.
             churn.departed.remove(node);
             let excuse = Excuse {
                 reason: format!("silent since {since}; its Kong may still run"),

@@ -64,6 +64,7 @@ pub(super) fn roll_back(
     } else {
         replace_remaining_steps(operation, at, from, steps);
         operation.phase = Phase::RollingBack;
+        // If the operation has an applier, its reports about the former task no longer count.
         entities::renew_applier_grant(operation, at);
     }
 

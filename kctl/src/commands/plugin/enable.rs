@@ -31,10 +31,10 @@ pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     } = args;
     let plugin = get_plugin(ctx, &name, &group).await?;
 
-    // A disabled plugin always has an operation: its paused removal.
-    let may_be_disabled = !plugin.operation.is_empty();
-    if may_be_disabled {
-        return abort_removal(ctx, &name, &plugin, &flow).await;
+    if !plugin.operation.is_empty() {
+        let operation = fetch_operation(ctx, &plugin.operation).await?;
+        ensure_single_paused_removal(&operation)?;
+        return abort_removal(ctx, &name, operation, &flow).await;
     }
     if all_nodes || !nodes.is_empty() {
         return install_on_more_nodes(ctx, plugin, all_nodes, nodes, &flow).await;
@@ -50,16 +50,15 @@ fn print_nothing_to_do(ctx: &CommandContext, plugin: &str, reason: &str) -> Outc
     })
 }
 
-/// Enables a disabled plugin again. Fails if its operation is not a paused removal.
+/// Enables a disabled plugin again.
 async fn abort_removal(
     ctx: &CommandContext,
     name: &str,
-    plugin: &PluginView,
+    removal: OperationView,
     flow: &FlowArgs,
 ) -> Outcome {
     let resource_name = format!("plugin/{name}");
 
-    let removal = ensure_disabled(fetch_operation(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
         request_id: choose_request_id(&flow.request_id)?,
         id: removal.id,
@@ -139,11 +138,11 @@ async fn find_nodes_with_release(
     Ok(nodes.into_iter().map(|node| node.id).collect())
 }
 
-/// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.
-fn ensure_disabled(view: OperationView) -> Outcome<OperationView> {
+/// Checks that `view` is a paused removal, as `disable` leaves it, and is not part of a batch.
+fn ensure_single_paused_removal(view: &OperationView) -> Outcome<()> {
     let id = &view.id;
     let plugins = view.plugins.join(" ");
-    if view.kind != OperationKind::Remove || !progress::has_stopped(&view) {
+    if view.kind != OperationKind::Remove || !progress::has_stopped(view) {
         let message = format!(
             "{} {id} is changing {plugins}, which is not disabled",
             view.kind
@@ -160,5 +159,5 @@ fn ensure_disabled(view: OperationView) -> Outcome<OperationView> {
         let hint = format!("kctl operation abort {}", view.batch);
         return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint).into());
     }
-    Ok(view)
+    Ok(())
 }

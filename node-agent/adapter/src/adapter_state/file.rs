@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::{AdapterState, Load, PendingEdit, Proof};
 
+const FILE_NAME: &str = "kong.json";
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
 const MAX_LOADS: usize = 64;
 /// The name of the write that copies `.kong_env`.
@@ -38,7 +39,7 @@ pub struct AdapterStateFile {
 impl AdapterStateFile {
     /// Reads the record. Starts an empty one if it cannot be read.
     pub fn open(state_dir: &Path) -> Self {
-        let path = state_dir.join("kong.json");
+        let path = state_dir.join(FILE_NAME);
         let state = guarded::read(&path)
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
@@ -53,8 +54,8 @@ impl AdapterStateFile {
     /// Copies `kong.json` between the state directories of two agents of the same Kong. The second
     /// agent then needs no reload for its first proof.
     pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-        match guarded::read(Self::open(from).path) {
-            Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
+        match guarded::read(from.join(FILE_NAME)) {
+            Ok(bytes) => replace("kong.intend", &to.join(FILE_NAME), &bytes),
             // Without the file, the second agent only reloads once more than needed.
             Err(_) => Ok(()),
         }
@@ -80,8 +81,8 @@ impl AdapterStateFile {
         self.state.lock().clone()
     }
 
-    /// Link directories that running workers may still read from. Without a record of this master's
-    /// reloads, it returns all of `links_root` while old workers drain, and otherwise none.
+    /// The link directories in `links_root` that workers of earlier reloads may still read from.
+    /// The current one may be among them.
     pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
         let state = self.state.lock();
         // After a reboot, another process may have the same id.
@@ -93,6 +94,7 @@ impl AdapterStateFile {
         if tree.draining().next().is_none() {
             return BTreeSet::new();
         }
+        // This master's reloads were not recorded, so its old workers may use any directory.
         let Ok(entries) = fs::read_dir(links_root) else {
             return BTreeSet::new();
         };

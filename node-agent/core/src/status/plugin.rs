@@ -194,17 +194,23 @@ impl PluginReport<'_> {
     fn proven_release(&self) -> Option<&ReleaseRef> {
         let observed = self.observed;
         let release = observed.proven.listed.get(self.plugin)?;
-        let kong_reports_plugins = self.is_kong_running() && observed.kong.loaded.is_some();
-        // During an incomplete removal, the release counts as loaded even if Kong does not list it.
-        let is_missing_in_kong = kong_reports_plugins && !self.may_be_loaded();
         // `observed.proven` also lists arranged releases, which Kong has not run yet.
         let is_only_arranged =
             self.spec.enabled.is_some() && observed.next_start.awaits(self.plugin);
-        if is_missing_in_kong || is_only_arranged {
+        if self.is_certainly_unloaded() || is_only_arranged {
             None
         } else {
             Some(release)
         }
+    }
+
+    /// Whether a running Kong lists its plugins without this one, and no removal is half done.
+    fn is_certainly_unloaded(&self) -> bool {
+        if !self.is_kong_running() || self.is_removal_incomplete() {
+            return false;
+        }
+        let loaded = self.observed.kong.loaded.as_ref();
+        loaded.is_some_and(|loaded| !loaded.contains_key(self.plugin.as_str()))
     }
 
     /// Whether Kong runs what the spec enables: that release, or none.

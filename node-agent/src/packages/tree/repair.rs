@@ -69,9 +69,9 @@ impl RockTree<'_> {
         }
     }
 
-    /// Deletes the directories whose names begin with the rock and one of the claim's versions.
-    /// LuaRocks moves a version's modules there while it replaces that version, and leaves them
-    /// behind if it is killed.
+    /// Deletes the directories to which LuaRocks has moved one of the claim's versions. While it
+    /// replaces the rock `foo` 1.0-1, it moves the modules from `kong/` to `foo_1_0_1-kong/`. If it
+    /// is killed, they stay there.
     pub(super) fn delete_displaced_dirs(
         &self,
         work_dir: &WorkDir,

@@ -38,7 +38,7 @@ pub struct Configs {
     #[serde(default)]
     pub healed: BTreeMap<NodeId, Timestamp>,
     /// Plugins whose operation has taken its last step and waits for one more comparison with Kong,
-    /// each with the release that its configurations were last fitted to.
+    /// each with the release that it had before.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
     /// When a plugin that these revisions configure was last installed anew after a removal. It is

@@ -89,8 +89,7 @@ impl<'a> Servers<'a> {
             None => logs.clone(),
         });
         for (_, location) in blocks(server, "location") {
-            let mut targets = location.iter().map(Directive::first);
-            if targets.any(|target| target.contains("://kong_upstream")) {
+            if location.iter().any(passes_to_upstream) {
                 self.proxy.push(logs_in_effect(location, logs));
             }
         }
@@ -145,6 +144,11 @@ fn calls_kong_access(directive: &Directive) -> bool {
     let code = directive.first();
     directive.name.starts_with("access_by_lua")
         && code.to_ascii_lowercase().contains("kong.access(")
+}
+
+/// Matches a directive such as `proxy_pass http://kong_upstream`.
+fn passes_to_upstream(directive: &Directive) -> bool {
+    directive.first().contains("://kong_upstream")
 }
 
 fn has_name(server: &[Directive], name: &str) -> bool {

@@ -2,9 +2,10 @@
 //! gate*, the command that corrects kong.conf before Kong starts.
 //!
 //! The inputs are the spec (the node's desired state) and the ledger (the agent's state file). The
-//! ledger's `proven` list has the releases that Kong last ran, and `managed` has the names that
-//! kctl has added to Kong's `plugins` setting. In the result, `listed` plugins must be in that
-//! setting, and `unlisted` ones are removed from it.
+//! ledger's `proven` list has the releases that Kong last ran, with any *arranged* changes: those
+//! written to kong.conf for the next start. `managed` has the names that kctl has added to Kong's
+//! `plugins` setting. In the result, `listed` plugins must be in that setting, and `unlisted` ones
+//! are removed from it.
 
 use std::collections::BTreeMap;
 
@@ -86,15 +87,14 @@ fn choose_release<'a>(
 /// Records in the ledger that kong.conf has `wanted` now. After Kong's start, the agent then checks
 /// the whole list at once, instead of enabling the plugins one by one.
 ///
-/// An *ephemeral* node, such as a pod, comes and goes. All others are *permanent*.
+/// Records nothing if the node loses a plugin and is not ephemeral. Its service manager may start
+/// Kong from the files of an earlier `kong prepare`, which still list the plugin.
 pub fn record_arranged(
     ledger: &mut LedgerState,
     spec: &NodeSpec,
     wanted: &WantedPlugins,
     is_ephemeral: bool,
 ) {
-    // Record nothing if a permanent node loses a plugin. Its service manager may start Kong from
-    // the files of an earlier `kong prepare`, which still list the plugin.
     let removes_plugin = ledger
         .proven
         .listed
@@ -104,10 +104,10 @@ pub fn record_arranged(
         return;
     }
 
+    // Mark the changed releases as unconfirmed until Kong is seen to run them.
     ledger
         .next_start
         .record_arranged_changes(spec, &ledger.proven, wanted, &mut ledger.attempts);
-    // `proven` also has the releases for the next start. `next_start` marks them as unconfirmed.
     ledger.proven = wanted.clone();
 }
 

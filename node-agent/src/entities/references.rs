@@ -86,6 +86,7 @@ impl References {
     /// Finishes Kong's pending migrations at the leader's request, unless another request runs.
     pub async fn finish_migrations(&self) {
         let Ok(_permit) = self.permits.try_acquire() else {
+            // The leader asks again after a later heartbeat.
             return;
         };
         if let Err(failure) = self.gateway.finish_migrations().await {

@@ -246,8 +246,9 @@ pub(crate) async fn export_installed(ctx: &CommandContext, args: &ExportArgs) ->
 }
 
 async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {
-    let any_version = None;
-    release::ensure_settled(plugin, any_version)?;
+    // Fail while an operation is changing the plugin.
+    let required_version = None;
+    release::ensure_settled(plugin, required_version)?;
     let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
     install::print_contents("pulled", &package);
     if !plugin.target_nodes.is_empty() {

@@ -2,7 +2,7 @@
 //! environment, `prepare` would silently reset a node that takes its settings from the environment
 //! to Kong's defaults.
 //!
-//! The master's environment is not reliable (nginx overwrites it), so it is inferred. A setting
+//! The agent cannot always read the variables of Kong's master, so it infers them. A setting
 //! that kong.conf and Kong's defaults do not explain came from the environment, and every command
 //! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
 //! the same: the running setting stays, and the difference is reported.
@@ -76,8 +76,8 @@ impl EnvironmentCache {
         self.inferred.lock().overridden.clone()
     }
 
-    /// Updates [`Self::is_hidden`]. `start_variables` are the variables of Kong that the agent can
-    /// see.
+    /// Updates [`Self::is_hidden`]. `start_variables` is what the agent could read of the
+    /// environment that Kong was started in.
     pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
@@ -128,7 +128,7 @@ impl EnvironmentCache {
                 // No setting has changed since the last inference.
                 return Ok(prepared.as_environment(&inferred.variable_keys));
             }
-            // Guess the same keys as last time, apart from those that kctl now writes itself.
+            // Guess the same keys as last time, except the `nginx_*` keys that kctl now writes.
             &inferred.variable_keys - renderer.managed_keys
         };
 
@@ -180,8 +180,8 @@ fn find_overridden_keys(
     overridden
 }
 
-/// A hash of the template and of all settings except the values that kctl changes, which do not
-/// affect the others.
+/// A hash of the template and of all settings except kctl's own, such as `plugins` and
+/// `lua_package_path`, which do not affect the others.
 fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &prepared.values] {

@@ -170,7 +170,7 @@ impl Cli {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let mut command = self.command(&self.bin, directory)?;
+        let mut command = self.set_up_command(&self.bin, directory)?;
         command.args(args).envs(environment);
         let renders_nginx_conf = args
             .first()
@@ -226,7 +226,7 @@ impl Cli {
     /// Runs `nginx -t` with the executable of the running master; `None` if it cannot be run.
     async fn run_nginx_test(&self, tree: &ProcessTree, prefix: &Path) -> Option<CommandOutput> {
         let nginx = tree.executable()?;
-        let mut command = self.command(&nginx, default_directory()).ok()?;
+        let mut command = self.set_up_command(&nginx, default_directory()).ok()?;
         command
             .arg0("nginx")
             .args(["-t", "-c", "nginx.conf", "-p"])
@@ -237,8 +237,9 @@ impl Cli {
         wait(child).await.ok()
     }
 
-    /// `program` with the user, limits and variables of Kong's commands.
-    fn command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
+    /// Builds a command with Kong's user and variables. Also sets the agent's own umask and limit
+    /// on open files, which the command inherits.
+    fn set_up_command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
         self.apply_open_files_limit()?;
         loosen_umask();
 

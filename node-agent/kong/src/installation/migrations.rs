@@ -30,15 +30,15 @@ const EXIT_PENDING: i32 = 4;
 const EXIT_NEW: i32 = 5;
 
 /// Names of migrations by subsystem: `core` or a plugin.
-type Names = BTreeMap<String, String>;
+type NamesBySubsystem = BTreeMap<String, String>;
 
 /// What `kong migrations list` shows as left to do.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DueMigrations {
     /// `up` runs them. Until then, Kong neither starts nor reloads.
-    new: Names,
+    new: NamesBySubsystem,
     /// `finish` runs their second part.
-    pending: Names,
+    pending: NamesBySubsystem,
 }
 
 impl DueMigrations {
@@ -61,7 +61,7 @@ impl DueMigrations {
 /// New migrations available:
 ///   my-auth: 000_base
 /// ```
-fn parse_section(text: &str, heading: &str) -> Names {
+fn parse_section(text: &str, heading: &str) -> NamesBySubsystem {
     text.lines()
         .skip_while(|line| !line.to_lowercase().starts_with(heading))
         .skip(1)
@@ -74,7 +74,7 @@ fn parse_section(text: &str, heading: &str) -> Names {
 
 /// Formats the selected subsystems like `core (024_380_to_390), acl (005_next)`; `None` without
 /// any.
-fn describe(names: &Names, is_selected: impl Fn(&String) -> bool) -> Option<String> {
+fn describe(names: &NamesBySubsystem, is_selected: impl Fn(&String) -> bool) -> Option<String> {
     let rows = names.iter().filter(|(subsystem, _)| is_selected(subsystem));
     let rows: Vec<String> = rows
         .map(|(subsystem, names)| format!("{subsystem} ({names})"))
@@ -145,7 +145,7 @@ impl Migrations<'_> {
         }
     }
 
-    fn has_planned(&self, names: &Names) -> bool {
+    fn has_planned(&self, names: &NamesBySubsystem) -> bool {
         names.keys().any(|name| self.planned.contains(name))
     }
 
@@ -155,7 +155,7 @@ impl Migrations<'_> {
         if let Some(unplanned) = describe(&due.new, |name| !is_planned(name)) {
             return Err(foreign_migrations_failure(&unplanned, "up"));
         }
-        // This also covers the pending migrations of Kong itself.
+        // Unplanned custom plugins may have pending migrations, but Kong itself must not.
         self.ensure_kong_is_migrated(due)?;
 
         // Kong rejects `up` while any plugin on its list has a pending migration.

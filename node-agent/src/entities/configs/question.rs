@@ -126,6 +126,7 @@ impl Questions {
                 return Ok(());
             }
             let plugins_to_remove = BTreeSet::new();
+            // `unusable` has the stored configurations that Kong would reject now.
             let is_usable = |id: &str| !answer.unusable.contains(id);
             let edit = answer.set.build_edit(kong, &plugins_to_remove, is_usable);
             self.gateway.check_can_declare(&edit).await
@@ -235,7 +236,8 @@ fn should_check_declarative_file(
     unchecked_entries: &BTreeSet<usize>,
 ) -> bool {
     let only_lists_entities = question.list.is_some();
-    let would_edit_file = question.in_files && !only_lists_entities;
+    let kctl_writes_file = question.in_files;
+    let would_edit_file = kctl_writes_file && !only_lists_entities;
     if !would_edit_file {
         return false;
     }

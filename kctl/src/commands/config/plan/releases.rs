@@ -50,7 +50,7 @@ pub(crate) async fn plan_installs(
         .chunks(MAX_BATCH)
         .zip(installs.chunks_mut(MAX_BATCH))
     {
-        check_in_dry_run(ctx, plugins, installs, changes, timing, warnings).await?;
+        dry_run_batch(ctx, plugins, installs, changes, timing, warnings).await?;
     }
     if installs.len() > MAX_BATCH {
         warnings.push(format!(
@@ -60,8 +60,9 @@ pub(crate) async fn plan_installs(
     Ok(installs)
 }
 
-/// Lets the leader check one batch. `installs` describes the `plugins`, in the same order.
-async fn check_in_dry_run(
+/// Lets the leader check one batch, and updates `installs` with the versions that it would use.
+/// `installs` describes the `plugins`, in the same order.
+async fn dry_run_batch(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     installs: &mut [Install],

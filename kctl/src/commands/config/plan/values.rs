@@ -125,8 +125,8 @@ impl Schemas {
             .collect()
     }
 
-    /// Checks both sets of values for each install. Also records in `installs` and `options` which
-    /// values get lost.
+    /// Checks both sets of values for each install. A release *drops* the inherited values that it
+    /// has no field for: `installs` get their list, and `options` the permission to drop them.
     pub fn validate(
         &self,
         ctx: &CommandContext,
@@ -147,7 +147,11 @@ impl Schemas {
                 .collect();
             findings.check_requested(schema, request, install)?;
             findings.check_inherited(ctx, schema, &inherited, install, options)?;
-            record_dropped_values(&inherited, install, options);
+
+            install.dropped = inherited.into_iter().flat_map(list_dropped).collect();
+            if needs_permission_to_drop(install) {
+                options.drop_values.insert(install.plugin.clone());
+            }
         }
         Ok(findings)
     }
@@ -191,32 +195,25 @@ fn is_inherited_by(config: &InheritedConfig, install: &Install) -> bool {
 
 /// Whether the install is an upgrade that changes none of the files that the schema loads.
 fn keeps_schema_files(install: &Install, reading: &SchemaReading) -> bool {
-    let files = match reading {
+    let schema_files = match reading {
         SchemaReading::Known(schema) => &schema.files,
         SchemaReading::Unknown(schema) => &schema.files,
     };
+    let changed_files = &install.files;
     // An empty list proves nothing: for example, a first install lists no changed files.
-    let is_change_known = !files.is_empty() && !install.files.is_empty();
-    is_change_known && install.files.iter().all(|file| !files.contains(&file.path))
+    if schema_files.is_empty() || changed_files.is_empty() {
+        return false;
+    }
+    changed_files
+        .iter()
+        .all(|file| !schema_files.contains(&file.path))
 }
 
-/// A release *drops* the inherited values that it has no field for. Lists them for the report, and
-/// permits the install to drop them. [`Findings`] has reported any drop that the user did not want.
-fn record_dropped_values(
-    inherited: &[&InheritedConfig],
-    install: &mut Install,
-    options: &mut InstallOptions,
-) {
-    install.dropped = inherited
-        .iter()
-        .flat_map(|config| list_dropped(config))
-        .collect();
-    // With `values_first`, `inherited` lacks the configurations that the files replace. The list
-    // may then be incomplete, so the install gets the permission even if it is empty.
+/// Whether the install may lose values. [`Findings`] reports any loss that the user did not want.
+fn needs_permission_to_drop(install: &Install) -> bool {
+    // With `values_first`, `dropped` does not cover the configurations that the files replace.
     let may_drop_unlisted_values = install.values_first;
-    if !install.dropped.is_empty() || may_drop_unlisted_values {
-        options.drop_values.insert(install.plugin.clone());
-    }
+    !install.dropped.is_empty() || may_drop_unlisted_values
 }
 
 fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {

@@ -24,6 +24,9 @@ use crate::changes::prove::ReloadBaseline;
 use crate::changes::reload::ReloadFailure;
 use crate::entities::memory_only::IfBroken;
 
+/// A broken Admin API does not stop a rollback, because the reload may repair it.
+const IGNORE_ADMIN_API_5XX: IfBroken = IfBroken::Reload;
+
 impl Kong {
     /// Takes Kong back to `before`. The caller holds the change lock.
     pub(in crate::changes) async fn roll_back_locked(
@@ -44,7 +47,7 @@ impl Kong {
         let names = self.parse_plugin_names(&restored_conf)?;
 
         if is_running {
-            self.check_posted_config_survives(&prepared, &names).await?;
+            self.check_can_restore_files(&prepared, &names).await?;
         }
 
         // Restore the files before requiring a running Kong, so that its next start uses the former
@@ -64,7 +67,8 @@ impl Kong {
                 .await;
         }
 
-        self.check_kong_accepts_rollback(&prepared, &names).await?;
+        self.check_can_reload_restored_files(&prepared, &names)
+            .await?;
         let new_go_releases: &[Digest] = &[];
         self.reload(
             before,
@@ -85,34 +89,32 @@ impl Kong {
         restarts_for_every_change || self.state_file.snapshot().stopped_by_us()
     }
 
-    /// Fails only if a posted configuration is known to use a plugin that `names` lacks. Such a
-    /// configuration outlasts a restart, so kong.conf must keep the plugin.
-    async fn check_posted_config_survives(
+    /// Checks that kong.conf may go back to the plugins `names`. It must keep a plugin that a
+    /// posted configuration is known to use, because that configuration outlasts a restart.
+    async fn check_can_restore_files(
         &self,
         prepared: &KongEnv,
         names: &[String],
     ) -> Result<(), Failure> {
-        let if_admin_api_is_broken = IfBroken::Reload;
-        let check = self.check_posted_config_allows(prepared, names, if_admin_api_is_broken);
+        let check = self.check_posted_config_allows(prepared, names, IGNORE_ADMIN_API_5XX);
         match check.await {
             Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
-            // If the configuration cannot be read, the files are restored all the same.
+            // A configuration that cannot be read stops only the reload, which checks it again.
             _ => Ok(()),
         }
     }
 
     /// Checks that Kong runs and would accept the plugins `names`, because a rejected reload leaves
-    /// it in a worse state. A broken Admin API is no obstacle: the reload may repair it.
-    async fn check_kong_accepts_rollback(
+    /// it in a worse state.
+    async fn check_can_reload_restored_files(
         &self,
         prepared: &KongEnv,
         names: &[String],
     ) -> Result<(), Failure> {
         let tree = self.running_processes()?;
-        // `check_posted_config_survives` has ignored a configuration that cannot be read. The
-        // reload must not, so check again. Only a 5xx of the Admin API is still ignored.
-        self.check_posted_config_allows(prepared, names, IfBroken::Reload)
+        self.check_posted_config_allows(prepared, names, IGNORE_ADMIN_API_5XX)
             .await?;
+        // This check is skipped if the workers do not answer and the reload drops no plugin.
         let check = self.check_used_plugins_are_listed(prepared, &tree, names);
         self.check_if_responsive(prepared, names, check).await
     }

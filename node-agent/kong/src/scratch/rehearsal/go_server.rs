@@ -141,7 +141,7 @@ impl GoServer {
 
 /// The command that runs the server as `user`, with its socket in `directory`.
 fn build_command(plugin: &GoPlugin, user: &Rights, directory: &Path) -> io::Result<Command> {
-    // The dump lies at the top of the release.
+    // `dump`, the file in which the plugin describes itself, is in the release's top directory.
     let release_dir = plugin.dump.with_file_name("");
     let options = ServerOptions::read(&release_dir)?;
     // A server opens the data files of its release by relative paths.

@@ -116,7 +116,7 @@ impl Observer {
         Ok(Self { client })
     }
 
-    /// Sends a control request. The error is what happened in place of a trace.
+    /// Sends a control request. Fails with [`Answer::TimedOut`] or [`Answer::Broken`].
     pub async fn control(
         &self,
         instructions: &Instructions,

@@ -101,15 +101,15 @@ impl Agent {
         // never ends, because `select!` would then drop the change halfway.
         let mut newer_specs = Vec::new();
         let give_up_if_reverted = async {
-            if wait_for_revert(
+            let is_reverted = wait_for_revert(
                 &mut self.specs,
                 &mut newer_specs,
                 saved_state,
                 plugins,
                 wanted,
             )
-            .await
-            {
+            .await;
+            if is_reverted {
                 wait_for_grace_period(&steps.proof_start).await;
                 self.gateway.give_up_proof();
             }
@@ -161,7 +161,7 @@ async fn wait_for_revert(
     false
 }
 
-/// Whether a newer, valid spec no longer wants the change of one of `plugins`.
+/// Whether a newer, valid spec names one of `plugins`, but enables it otherwise than `wanted`.
 fn reverts_change(
     newer_spec: &NodeSpec,
     saved_state: &LedgerState,

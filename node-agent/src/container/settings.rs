@@ -251,7 +251,7 @@ fn take_join_token(
     options: &Options,
     variables: &Variables,
 ) -> Result<Option<String>, Fault> {
-    let from_file = keys
+    let from_toml = keys
         .remove("join_token")
         .and_then(|token| token.as_str().map(str::to_owned));
     let from_option = options
@@ -260,7 +260,7 @@ fn take_join_token(
         .filter(|token| !token.trim().is_empty());
     let from_variable = value_or_file(variables, JOIN_TOKEN_VAR)?;
 
-    match from_option.or(from_variable).or(from_file) {
+    match from_option.or(from_variable).or(from_toml) {
         Some(token) => {
             let token = token.trim();
             token.parse::<Token>()?;

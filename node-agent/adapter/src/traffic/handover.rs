@@ -26,10 +26,10 @@ const HALF_LIFE_MS: u64 = 10_000;
 const MIN_LINES_TO_TAKE_BACK: u64 = 10;
 /// For how long scrapes are frequent after the first log lines, so that each route soon has figures
 /// to compare a change with.
-const FIRST_HURRY_MS: u64 = 6_000;
+const FREQUENT_AT_START_MS: u64 = 6_000;
 /// For how long scrapes are frequent after a handover. The first ones are dropped, because they
 /// include responses that the log has already counted.
-const HANDOVER_HURRY_MS: u64 = 3 * SYNC_MS;
+const FREQUENT_AFTER_HANDOVER_MS: u64 = 3 * SYNC_MS;
 /// The figures start over at this many keys, because those of deleted routes would pile up.
 pub(super) const MAX_KEYS: usize = 50_000;
 
@@ -51,7 +51,7 @@ pub(super) struct Handover {
     /// The routes and groups whose lines the metrics repeat.
     ignored_in_log: BTreeSet<RouteKey>,
     /// Until then, scrapes should be frequent.
-    hurry_until: Option<Timestamp>,
+    scrape_often_until: Option<Timestamp>,
 }
 
 impl Handover {
@@ -60,7 +60,7 @@ impl Handover {
     }
 
     pub fn needs_scrape(&self, now: Timestamp) -> bool {
-        self.hurry_until.is_some_and(|until| now < until)
+        self.scrape_often_until.is_some_and(|until| now < until)
     }
 
     /// Returns the scraped responses of the routes that are handed over, and the logged ones of
@@ -74,8 +74,8 @@ impl Handover {
         add_responses(&mut self.logged_counts, &logged);
         add_responses(&mut self.scraped_counts, &scraped);
         if !self.logged_counts.is_empty() {
-            // Only the first log lines start this hurry, because `hurry_until` is never cleared.
-            self.hurry_until.get_or_insert(now.plus_ms(FIRST_HURRY_MS));
+            // Only the first log lines set this time, because it is never cleared.
+            self.scrape_often_until.get_or_insert(now.plus_ms(FREQUENT_AT_START_MS));
         }
 
         logged.retain(|batch| !self.is_counted_by_metrics(batch));
@@ -181,7 +181,8 @@ impl Handover {
                 }
             } else if may_move && responses.metrics_have_most() {
                 self.handed_over.insert(*key);
-                self.hurry_until = self.hurry_until.max(Some(now.plus_ms(HANDOVER_HURRY_MS)));
+                let until = now.plus_ms(FREQUENT_AFTER_HANDOVER_MS);
+                self.scrape_often_until = self.scrape_often_until.max(Some(until));
             }
         }
     }

@@ -72,6 +72,8 @@ impl UpstreamFailures {
             let unmatched = self.newer.unmatched.entry(*route).or_default();
             *unmatched = unmatched.saturating_add(*count);
         }
+        // A route has the first claim on its own failures. This pass includes 5xx that are already
+        // blamed on an upstream, because they can confirm the route.
         for batch in batches
             .iter_mut()
             .filter(|batch| batch.counts.server_errors > 0)

@@ -29,7 +29,7 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
-        let base = self.default_workspace().await?;
+        let base = self.default_base().await?;
         let mut snapshot = KongSnapshot::default();
         self.add_schemas(&base, &mut snapshot, needs.plugins.clone())
             .await?;
@@ -67,7 +67,7 @@ impl AdminApi {
         snapshot: &mut KongSnapshot,
         needs: &RequiredData,
     ) -> Result<(), Failure> {
-        self.complete_in(&self.default_workspace().await?, snapshot, needs)
+        self.complete_in(&self.default_base().await?, snapshot, needs)
             .await
     }
 
@@ -127,7 +127,7 @@ impl AdminApi {
     /// As [`Self::root`].
     pub async fn configuration_digest(&self) -> Result<u64, Failure> {
         let mut sum = 0_u64;
-        let base = self.default_workspace().await?;
+        let base = self.default_base().await?;
         self.for_each_row(&format!("{base}/plugins"), |_, row| {
             sum = sum.wrapping_add(row_digest(row))
         })
@@ -136,7 +136,7 @@ impl AdminApi {
     }
 
     /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
-    async fn default_workspace(&self) -> Result<String, Failure> {
+    async fn default_base(&self) -> Result<String, Failure> {
         let workspaces = self.workspaces().await?;
         let workspace = workspaces
             .iter()
@@ -150,15 +150,21 @@ impl AdminApi {
     /// Like [`Self::objects`], but a 403 also counts as no rows. Kong Enterprise answers that
     /// without a licence for consumer groups, or without the right to read them.
     async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
-        match self.request(Method::GET, &format!("{path}?size=1")).await? {
-            (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(Vec::new()),
+        match self.probe_collection(path).await? {
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Ok(Vec::new()),
             _ => self.objects(path).await,
         }
     }
 
+    /// Asks for a single row, only to learn the status that Kong answers for the collection.
+    async fn probe_collection(&self, path: &str) -> Result<StatusCode, Failure> {
+        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
+        Ok(status)
+    }
+
     /// All rows of a collection; none where this Kong does not have it.
     async fn objects<T: DeserializeOwned + Send>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
+        let status = self.probe_collection(path).await?;
         let mut objects = Vec::new();
         if status == StatusCode::NOT_FOUND {
             return Ok(objects);

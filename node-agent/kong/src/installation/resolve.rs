@@ -34,7 +34,7 @@ pub const FAILURES: [Code; 4] = [
 ];
 
 /// Overrides the line in kong.conf.
-const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
+const LUA_PATH_VARIABLE: &str = "KONG_LUA_PACKAGE_PATH";
 
 /// Permission bits, as for "others" in a file's mode.
 const READ: u32 = 0o4;
@@ -92,7 +92,7 @@ pub fn with_absolute_lua_path(
     if let Some(lua_path) = find_effective_lua_path(&environment, conf, grammar)
         && has_relative_entry(&lua_path)
     {
-        environment.insert(LUA_PATH.to_owned(), absolute(&lua_path, directory));
+        environment.insert(LUA_PATH_VARIABLE.to_owned(), absolute(&lua_path, directory));
     }
     environment
 }
@@ -109,7 +109,7 @@ fn find_effective_lua_path(
     };
     let default_path = style.lua_path;
     let conf = NodeConf::parse(conf, grammar).ok()?;
-    let from_variable = environment.get(LUA_PATH).cloned();
+    let from_variable = environment.get(LUA_PATH_VARIABLE).cloned();
     match from_variable.or_else(|| conf.get("lua_package_path")) {
         Some(path) if !path.is_empty() => Some(path),
         _ => Some(default_path.to_owned()),
@@ -297,12 +297,12 @@ pub fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
 /// itself.
 fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    for route in [path, &real] {
-        for step in route.ancestors() {
-            let Ok(metadata) = fs::metadata(step) else {
+    for spelling in [path, &real] {
+        for ancestor in spelling.ancestors() {
+            let Ok(metadata) = fs::metadata(ancestor) else {
                 return Err(Failure::new(
                     Code::FILES_UNREADABLE,
-                    format!("{} cannot be accessed", step.display()),
+                    format!("{} cannot be accessed", ancestor.display()),
                 ));
             };
             let needed = if metadata.is_dir() { ENTER } else { READ };
@@ -310,7 +310,7 @@ fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
                 let message = format!(
                     "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; \
                      directories need 0755, files 0644",
-                    step.display(),
+                    ancestor.display(),
                     metadata.permissions().mode() & 0o7777,
                     worker.0
                 );
@@ -437,7 +437,7 @@ mod tests {
             let grammar = Grammar::default();
             let found =
                 with_absolute_lua_path(environment, conf.as_bytes(), grammar, Path::new(directory));
-            found.get(LUA_PATH).cloned()
+            found.get(LUA_PATH_VARIABLE).cloned()
         };
         let no_variables = Environment::new();
         assert_eq!(
@@ -454,7 +454,7 @@ mod tests {
             path(&no_variables, "lua_package_path = /a/?.lua;;", "/srv"),
             None
         );
-        let configured = Environment::from([(LUA_PATH.to_owned(), "./?.lua".to_owned())]);
+        let configured = Environment::from([(LUA_PATH_VARIABLE.to_owned(), "./?.lua".to_owned())]);
         assert_eq!(
             path(&configured, mixed, "/srv").as_deref(),
             Some("/srv/?.lua")

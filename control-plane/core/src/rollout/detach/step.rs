@@ -220,18 +220,9 @@ fn plan_recording(
 fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
     let operation = round.operation;
 
-    let lag_ms = max_replica_lag_ms(round);
-    if round.now.since(empty_since) < lag_ms {
-        let message = format!(
-            "up to {} s until no worker uses the deleted configurations any more",
-            lag_ms.div_ceil(1000)
-        );
-        return round.wait(WaitingOn {
-            node: None,
-            reason: Code::PROPAGATION,
-            message,
-            since: empty_since,
-        });
+    // The next step reloads Kong. Its new workers must not find the entities in a read replica.
+    if let Some(waiting) = check_read_replicas(round, empty_since) {
+        return round.wait(waiting);
     }
 
     // Watch how the traffic fares without the configurations.
@@ -241,8 +232,7 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.required_approval(operation.cursor) {
-        // Usually the next step reloads Kong, which drops the deleted configurations at once.
-        // Before a pause, wait until the running workers have dropped them.
+        // A pause postpones that reload, so the running workers must notice the deletion too.
         if !operation.entities.is_empty()
             && let Some(waiting) = propagation::check_group_propagation(round, empty_since)
         {
@@ -273,16 +263,23 @@ fn end_step_command(round: &PlanningRound<'_>, summary: String) -> Command {
     round.advance_command(summary, traffic_summary, required_scan)
 }
 
-/// For how long a read replica of Kong's database may still show the deleted entities, even to a
-/// reloaded Kong. Zero without a replica, or if the removal has deleted nothing.
-fn max_replica_lag_ms(round: &PlanningRound<'_>) -> u64 {
-    if round.operation.entities.is_empty() {
-        return 0;
+/// Returns the wait while workers may still load deleted entities from a read replica of Kong's
+/// database. Each node reports its replica's longest lag as `propagation_ms`, or 0 if it has none.
+fn check_read_replicas(round: &PlanningRound<'_>, empty_since: Timestamp) -> Option<WaitingOn> {
+    let nodes = round.state.nodes_of(&round.operation.group);
+    let lags_ms = nodes.map(|(_, record)| record.facts.propagation_ms);
+    let lag_ms = lags_ms.max().unwrap_or(0);
+    let has_deleted_nothing = round.operation.entities.is_empty();
+    if has_deleted_nothing || round.now.since(empty_since) >= lag_ms {
+        return None;
     }
-    round
-        .state
-        .nodes_of(&round.operation.group)
-        .map(|(_, record)| record.facts.propagation_ms)
-        .max()
-        .unwrap_or(0)
+    let seconds = lag_ms.div_ceil(1000);
+    let message =
+        format!("up to {seconds} s until no worker uses the deleted configurations any more");
+    Some(WaitingOn {
+        node: None,
+        reason: Code::PROPAGATION,
+        message,
+        since: empty_since,
+    })
 }

@@ -206,7 +206,7 @@ impl WaveWatch<'_> {
         assessment.awaits_routes(length, watched_ms, round.now, could_fail_node)
     }
 
-    /// Whether the watch should have ended a whole node deadline ago, so that waiting is futile.
+    /// Whether the watch has overrun its limit by more than a node may take for its whole change.
     fn is_overdue(&self, node: &NodeId, entry: &NodeStep) -> bool {
         self.measure_watched_ms(node, entry)
             > self.round.operation.policy.node_deadline_ms + self.length.limit_ms()

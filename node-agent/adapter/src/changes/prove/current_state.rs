@@ -104,7 +104,7 @@ impl Kong {
         tree: &ProcessTree,
         state: &AdapterState,
     ) -> Result<(), Failure> {
-        let path = self.running_lua_path(prepared);
+        let lua_path = self.running_lua_path(prepared);
 
         for (plugin, release) in &wanted.listed {
             let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {
@@ -112,7 +112,7 @@ impl Kong {
                 // No proof names the loaded release, and this install method puts every release
                 // into the same directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
-                    resolve::plugin_changed_at(&path, &self.working_dir(), plugin)
+                    resolve::plugin_changed_at(&lua_path, &self.working_dir(), plugin)
                         .is_some_and(|changed_at| has_worker_older_than(tree, changed_at))
                 }
                 // Each release has its own directory, so no other one can have been there.
@@ -218,15 +218,17 @@ fn has_worker_older_than(tree: &ProcessTree, time: SystemTime) -> bool {
 /// Checks that kong.conf has every wanted nginx setting, and no other in kctl's own lines.
 fn check_nginx_lines(wanted: &WantedPlugins, conf: &NodeConf) -> Result<(), Failure> {
     let wanted_settings = wanted.nginx();
-    let managed_keys = conf.own_nginx_keys();
     let settings = conf.nginx();
-
     let missing = wanted_settings.difference(&settings).next();
-    let written_by_kctl = &settings - &conf.users_nginx();
-    let leftover = written_by_kctl
-        .into_iter()
-        .find(|setting| managed_keys.contains(&setting.key) && !wanted_settings.contains(setting));
-    if let Some(setting) = missing.or(leftover.as_ref()) {
+
+    // kctl's line for a key repeats the user's settings for that key. Those are no leftovers.
+    let keys_of_own_lines = conf.own_nginx_keys();
+    let users_settings = conf.users_nginx();
+    let leftover = settings
+        .difference(&wanted_settings)
+        .filter(|setting| keys_of_own_lines.contains(&setting.key))
+        .find(|setting| !users_settings.contains(*setting));
+    if let Some(setting) = missing.or(leftover) {
         let message = format!("kong.conf differs from what is wanted in `{setting}`");
         return Err(Failure::new(Code::NOT_CONFIGURED, message));
     }

@@ -84,8 +84,8 @@ impl Kong {
         wanted: &WantedPlugins,
         existing_configs: &[ExistingConfigs],
     ) -> Result<Option<String>, Failure> {
-        // The caller has already removed such values from the entities, where that is allowed. If
-        // one is left, it must stay in the file too, so that Kong rejects the change.
+        // `has_unknown_fields` marks such a value that kctl may not drop. It must stay in the file,
+        // so that Kong rejects the change.
         let must_keep_value = existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields);

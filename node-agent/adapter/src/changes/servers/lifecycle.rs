@@ -22,8 +22,8 @@ impl Kong {
     pub(crate) async fn keep_or_remove_servers(&self) {
         self.stop_former_servers().await;
 
-        // `kctl doctor` may be adding a server, and holds that server's lock until kong.conf names
-        // it. Check the locks before reading kong.conf, or the new server could seem unused.
+        // `kctl doctor` *renews* a server by adding a successor, and holds a lock until kong.conf
+        // names it. Check the locks before reading kong.conf, or the successor could seem unused.
         let homes = Server::homes(&self.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
@@ -112,7 +112,7 @@ impl Kong {
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
     /// stays down, the next observation reports that.
     async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
-        // End a keeper of another kctl version, so that the next step starts a current one.
+        // Replace the program of an outdated keeper and end it. `keep_running` starts the new one.
         let server_copy = server.clone();
         let _panicked = spawn_blocking(move || server_copy.renew_keeper()).await;
         match server.keep_running() {
@@ -144,19 +144,29 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
     let Some(serving) = serving else {
         return recorded;
     };
-    let is_serving = serving.contains(server);
     // A *retired* server is limited to a fixed list of old workers.
     let is_retired = matches!(recorded, Clients::Only(_));
 
-    let clients = match (is_retired, is_serving) {
-        // Another program has reloaded Kong with a former kong.conf, so new workers use it again.
-        (true, true) => Clients::Any,
-        // A reload has replaced the server, but its old workers still run. A server without any
-        // workers is not retired, because `kctl doctor` may be about to reload Kong with it.
-        (false, false) if recorded.may_any_run(tree) => recorded.retire(tree),
-        // It is still serving, is retired already, or has no workers.
-        _ => return recorded,
-    };
+    if serving.contains(server) {
+        if is_retired {
+            // Another program has reloaded Kong with a former kong.conf, which names this server.
+            return save_clients(server, Clients::Any);
+        }
+        return recorded;
+    }
+    if is_retired {
+        return recorded;
+    }
+    // Do not retire a server without workers: `kctl doctor` may be about to reload Kong with it.
+    if !recorded.may_any_run(tree) {
+        return recorded;
+    }
+    // A reload has replaced the server, but its old workers still run.
+    save_clients(server, recorded.retire(tree))
+}
+
+/// Records `clients`, and returns them even if the write fails.
+fn save_clients(server: &Server, clients: Clients) -> Clients {
     if let Err(failure) = server.record_clients(&clients) {
         tracing::debug!(%failure, "cannot record the workers of a plugin server");
     }

@@ -108,7 +108,7 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
             cause: explain_missing_statuses(node.traffic.report),
         });
     }
-    if !can_estimate_latency(since_change, baseline) && !has_logged_times(node) {
+    if !has_status_polls(since_change, baseline) && !has_logged_times(node) {
         gaps.push(Gap {
             effect: "time not measured",
             cause: "no Status or Admin API",
@@ -131,9 +131,9 @@ fn explain_missing_statuses(report: &TrafficReport) -> &str {
     }
 }
 
-/// Latency is estimated from the agent's polls of Kong's status (`readings`), and from how long
-/// those polls had to wait.
-fn can_estimate_latency(since_change: Counts, baseline: Counts) -> bool {
+/// Whether the agent polls Kong's Status or Admin API, from which latency is estimated. Any poll
+/// proves that: one that was answered (`readings`), or one that had to wait (`waited_ms`).
+fn has_status_polls(since_change: Counts, baseline: Counts) -> bool {
     since_change.readings > 0 || since_change.waited_ms > 0 || baseline.readings > 0
 }
 
@@ -153,7 +153,7 @@ pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String
         .filter(|node| node.count_requests() > 0 && node.has_statuses() && !node.counts_by_route())
         .collect();
     let routes = blind_nodes.first()?.routes;
-    let cause = routes.and_then(|routes| routes.watched.unknown.as_deref());
+    let why_unknown = routes.and_then(|routes| routes.watched.unknown.as_deref());
     let names: Vec<_> = blind_nodes
         .iter()
         .map(|node| node.traffic.node.as_str())
@@ -161,7 +161,7 @@ pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String
     Some(format!(
         "routes not told apart on {} ({})",
         join_names(&names),
-        cause.unwrap_or("no figures from the agent")
+        why_unknown.unwrap_or("no figures from the agent")
     ))
 }
 

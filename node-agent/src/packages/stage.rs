@@ -261,7 +261,8 @@ impl Packages {
         let extras = read_files(&lua_root, extras).map_err(|e| files_changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
         let mut package = package.map_err(|e| files_changed(e.message))?;
-        if !release.version.is_empty() {
+        let is_version_known = !release.version.is_empty();
+        if is_version_known {
             package.version.clone_from(&release.version);
         }
         Ok(package)

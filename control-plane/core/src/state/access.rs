@@ -67,7 +67,7 @@ impl Access {
         Ok(token)
     }
 
-    /// Whether the cluster uses certificates.
+    /// Whether the cluster requires credentials, or at least has an authority to issue them.
     pub fn is_secured(&self) -> bool {
         self.required || !self.authorities.is_empty()
     }
@@ -94,12 +94,12 @@ impl TokenRecord {
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
     pub fn ensure_admits_to(&self, group: &GroupName) -> Result<(), Fault> {
-        let uses = self.use_limit_for(group)?;
+        let use_limit = self.use_limit_for(group)?;
         // `keys` has one hash for each use of a limited token.
-        if self.keys.len() < uses as usize {
+        if self.keys.len() < use_limit as usize {
             Ok(())
         } else {
-            Err(used_up(uses))
+            Err(used_up(use_limit))
         }
     }
 

@@ -52,9 +52,8 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
         }
     }
 
-    let are_all_up_to_date = upgrade.up_to_date_lines.len() == plugins.len();
-    if are_all_up_to_date {
-        return print_up_to_date(ctx, &plugins, &upgrade.up_to_date_lines);
+    if upgrade.up_to_date.len() == plugins.len() {
+        return print_up_to_date(ctx, &plugins, &upgrade.up_to_date);
     }
 
     // Without a target, upgrade the nodes that have the plugins.
@@ -70,8 +69,8 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
 struct Upgrade {
     servers: Servers,
     request: Request,
-    /// One line for each plugin that has no newer version.
-    up_to_date_lines: Vec<String>,
+    /// The plugins that have no newer version, each as a sentence for the user.
+    up_to_date: Vec<String>,
 }
 
 impl Upgrade {
@@ -84,7 +83,7 @@ impl Upgrade {
         Ok(Self {
             servers,
             request: Request::new(options, Vec::new()),
-            up_to_date_lines: Vec::new(),
+            up_to_date: Vec::new(),
         })
     }
 
@@ -110,8 +109,7 @@ impl Upgrade {
                 .await;
         }
 
-        self.up_to_date_lines
-            .push(describe_up_to_date(plugin, &newest));
+        self.up_to_date.push(describe_up_to_date(plugin, &newest));
         // Request the installed version again, so that a new lock file still lists it.
         if let Some(version) = installed_rock_version(plugin) {
             self.add_rock(ctx, args, plugin, origin, version).await?;

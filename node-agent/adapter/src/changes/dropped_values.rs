@@ -83,6 +83,7 @@ impl Kong {
             let old_schema = self.schemas().get(&old.digest);
             let new_schema = self.schemas().get(&new.digest);
             let Some((mut old_schema, new_schema)) = old_schema.zip(new_schema) else {
+                // Without both schemas, the agent cannot tell whether any field is lost.
                 continue;
             };
             if !loses_fields(&old_schema.config, &new_schema.config) {

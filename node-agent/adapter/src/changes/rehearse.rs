@@ -71,8 +71,8 @@ impl Kong {
         let rehearse = Box::pin(self.rehearse(wanted, rehearsal, &preflight_ended));
         let rehearse = cancel.run_until_cancelled(rehearse);
 
-        let has_memory_for_all = memory::available() / KONGS_AT_ONCE > self.limits.scratch_memory;
-        let (check, reports) = if has_memory_for_all {
+        let memory_per_kong = memory::available() / KONGS_AT_ONCE;
+        let (check, reports) = if memory_per_kong > self.limits.scratch_memory {
             tokio::join!(preflight, rehearse)
         } else {
             (preflight.await, rehearse.await)
@@ -99,9 +99,10 @@ impl Kong {
         let first_document = self.fit_document(&plan, wanted);
         let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
         // The new release fails to start if the document has values for which it has no field.
-        // `fit_document` drops those only once it knows the release's schema. So wait for the
-        // preflight, which usually learns the schema, and retry if the document then changes.
+        // `fit_document` drops those only once it knows the release's schema. So learn the schema,
+        // and retry if the document then changes.
         if let Err(Obstacle::NewRelease(_)) = result {
+            // The preflight usually learns it. Only otherwise does another scratch Kong boot.
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
             if self.fit_document(&plan, wanted) != first_document {

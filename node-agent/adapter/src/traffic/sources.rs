@@ -186,8 +186,9 @@ impl Sources {
 
     fn can_count_requests(&self, inputs: &Inputs) -> bool {
         let has_nginx_counter = inputs.counted.is_some();
-        let can_count_lines = inputs.lines.is_complete || self.log_gives_statuses();
-        has_nginx_counter || can_count_lines
+        // This includes lines that cannot be parsed, and so give no status.
+        let are_all_proxy_lines_counted = inputs.lines.is_complete;
+        has_nginx_counter || are_all_proxy_lines_counted || self.log_gives_statuses()
     }
 
     fn choose_demand(&self, lack: Lack, now: Timestamp) -> Demand {
@@ -262,13 +263,16 @@ impl Sources {
         }
     }
 
+    /// The requests of this sample, from nginx's counter (`counted`) or from the log's lines.
     fn count_requests(&mut self, inputs: &Inputs, lack: Lack, now: Timestamp) -> u64 {
         let lines = inputs.lines.responses + inputs.lines.unreadable;
         // The caller subtracts the probes that it has just sent. The lines of a buffered log come
         // too late for that, so their probes are subtracted here.
         let lines_without_probes = lines.saturating_sub(inputs.lines.probes.answers());
         match inputs.counted {
+            // The log may lack lines, so only the counter has every request.
             Some(counted) if lack == Lack::Statuses => counted,
+            // The counter is on time, but also has health checks. The lines help to discount those.
             Some(counted) if self.is_buffered() => self.counter.count(
                 counted,
                 lines_without_probes,

@@ -60,7 +60,7 @@ pub(super) fn may_reload_now(
 /// - Usually the batch has all plugins that wait for a reload.
 /// - Plugins whose shared change has failed are retried one at a time, to find the cause.
 /// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
-///   lacks one, so a batch that has one of them gets them all, even after a failure.
+///   lacks one, so they join every usual batch, and are retried together after a failure.
 pub(super) fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginPlanner<'a>],
     planners: &'a [PluginPlanner<'a>],
@@ -78,10 +78,10 @@ pub(super) fn choose_reload_batch<'a>(
         })
         .collect();
 
-    let has_required_failed = failed_together
+    let has_required_plugin_failed = failed_together
         .iter()
         .any(|planner| planner.is_required_but_unlisted());
-    let batch: Vec<&PluginPlanner<'_>> = if has_required_failed {
+    let batch: Vec<&PluginPlanner<'_>> = if has_required_plugin_failed {
         // These cannot be tried one at a time.
         required.collect()
     } else if let Some(first_failed) = failed_together.first() {

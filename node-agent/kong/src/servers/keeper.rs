@@ -127,12 +127,14 @@ fn detach(server: &Server) -> io::Result<()> {
         set_thread_uid(Uid::from_raw(user.id))?;
     }
 
-    // Root must not run the keeper's copy, because other users may be able to replace it.
+    // Root must not run the keeper's copy, because other users may be able to replace it. Root
+    // runs the executable of this process (`/proc/self/exe`) instead.
     let mut keep = Command::new(if server_runs_as_root {
         OWN_PROGRAM.into()
     } else {
         server.keeper()
     });
+    // Either way, `main` finds the home through the first argument.
     keep.arg0(server.keeper())
         .arg(KEEP)
         .stdin(Stdio::null())

@@ -50,24 +50,24 @@ impl Kong {
     /// Predicts the user of the workers while none runs. `former` is the server's previous user.
     fn next_workers_user(&self, former: Option<User>) -> User {
         let identity = self.identity();
-        let directive = self
+        let configured_user = self
             .next_start_setting("nginx_main_user")
             .or_else(|| self.next_start_setting("nginx_user"));
         // Only a master that runs as root gives its workers another user.
         let is_master_root = identity.rights.user == 0;
         // Without a setting, a custom nginx template may name the user.
-        let may_template_decide = is_master_root && directive.is_none();
+        let template_may_name_user = is_master_root && configured_user.is_none();
         let is_master_unknown = identity.source == Source::Guess;
         match former {
             // In doubt, the former user is the best guess.
-            Some(user) if is_master_unknown || may_template_decide => user,
-            _ => identity.worker_rights(directive.as_deref()).into(),
+            Some(user) if is_master_unknown || template_may_name_user => user,
+            _ => identity.worker_rights(configured_user.as_deref()).into(),
         }
     }
 
     /// The variables of Kong's master. If they cannot be read from its process, they are inferred,
     /// and the server's previous variables fill the gaps.
-    fn visible_variables(&self, server: &Server) -> Variables {
+    fn master_variables(&self, server: &Server) -> Variables {
         let identity = self.identity();
         let mut variables = if identity.source == Source::Master {
             Variables::new()
@@ -80,37 +80,38 @@ impl Kong {
 
     /// The variables that nginx's `env` directives name, and those of the agent's configuration.
     pub(crate) fn server_variables(&self, server: &Server) -> Variables {
-        self.pick_server_variables(&server.plugin, &self.visible_variables(server))
+        self.pick_server_variables(&server.plugin, &self.master_variables(server))
     }
 
     /// The `env` and `include` directives that Kong will render from its settings. They are needed
     /// before Kong's first start, when the prefix has no nginx.conf yet. An included file may have
     /// further `env` directives.
     fn render_main_directives(&self) -> String {
-        let mut settings = String::new();
+        let mut text = String::new();
         for directive in ["env", "include"] {
             if let Some(value) = self.setting(&format!("nginx_main_{directive}")) {
-                settings += &format!("{directive} {value};");
+                text += &format!("{directive} {value};");
             }
         }
-        settings
+        text
     }
 
-    /// As [`Self::server_variables`], for a master with the `visible` variables.
+    /// As [`Self::server_variables`], for a master with the given variables.
     pub(crate) fn pick_server_variables(
         &self,
         plugin: &PluginName,
-        visible: &Variables,
+        master_variables: &Variables,
     ) -> Variables {
-        let settings = self.render_main_directives();
-        let directives = includes::read_with(self.prefix(), &settings).into_iter();
-        let directives =
-            directives.filter(|directive| directive.name == "env" && directive.context.is_empty());
+        let main_directives = self.render_main_directives();
+        let env_directives = includes::read_with(self.prefix(), &main_directives)
+            .into_iter()
+            .filter(|directive| directive.name == "env" && directive.context.is_empty());
 
         // nginx always passes TZ.
-        let mut variables = Variables::from_iter(resolve_env("TZ", visible));
-        variables
-            .extend(directives.filter_map(|directive| resolve_env(directive.first(), visible)));
+        let mut variables = Variables::from_iter(resolve_env("TZ", master_variables));
+        for directive in env_directives {
+            variables.extend(resolve_env(directive.first(), master_variables));
+        }
         // Drop the variables that are meant only for Kong's own processes or for kctl. Keep `PATH`,
         // so that `env PATH` can replace the default that every server gets.
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");

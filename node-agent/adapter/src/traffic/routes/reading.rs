@@ -125,7 +125,7 @@ impl Kong {
             let workspaces = self.read_stored_entities(prepared, kinds).await?;
             self.read_table(&workspaces, router, watches).await?
         };
-        // A skipped reading has left the old table in place, so the old version stays too.
+        // `Skipped` means that nobody needed a new table. The old one stays, with its version.
         if outcome != Outcome::Skipped {
             self.traffic.routes().version = version;
         }
@@ -141,11 +141,11 @@ impl Kong {
     ) -> Result<Outcome, Failure> {
         let plugins = PluginScopes::read(workspaces, watches).await?;
         // Unless requests call for a new table, only a watch that selects something needs one.
-        let has_no_need_from_requests = self.traffic.routes().need.get() == Need::Nothing;
+        let need_from_requests = self.traffic.routes().need.get();
         let selects_nothing = watches
             .values()
             .all(|selector| plugins.selects_nothing(selector));
-        if has_no_need_from_requests && selects_nothing {
+        if need_from_requests == Need::Nothing && selects_nothing {
             // Answer the watches from the old table.
             self.traffic.routes().look_up(watches, &plugins);
             return Ok(Outcome::Skipped);

@@ -80,7 +80,7 @@ impl Traffic for Kong {
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
-        if has_crash_of_present_worker(&sample) {
+        if has_crash_in_newest_worker_set(&sample) {
             sampler.crashed_at = Some(Instant::now());
         }
 
@@ -221,7 +221,7 @@ impl Kong {
 }
 
 /// Ignores the workers that the last reload replaced, whose crashes say nothing about the new ones.
-fn has_crash_of_present_worker(sample: &TrafficSample) -> bool {
+fn has_crash_in_newest_worker_set(sample: &TrafficSample) -> bool {
     sample
         .crashes
         .iter()

@@ -30,7 +30,7 @@ pub fn compose(
         kong: observed.kong.facts.clone(),
         shipped: observed.kong.shipped.clone(),
         found: observed.found.clone(),
-        // After a failed hook the node may be out of its load balancer, so that counts too.
+        // Drained unless surely `In` its load balancer: after a failed hook, it may be out.
         drained: observed.drain_state != DrainState::In,
         conditions: node_conditions(observed, attempts, current_step.is_none()),
         ..NodeStatus::default()
@@ -144,6 +144,7 @@ fn find_missing_nginx_settings(spec: &NodeSpec, observed: &NodeObservation) -> V
 fn describe_drift(observed: &NodeObservation) -> Vec<Failure> {
     let remedy = match observed.policy {
         AgentPolicy { heal: false, .. } => "the agent does not repair this (drift = \"report\")",
+        // A passive agent changes Kong only for an operation or a rollback.
         AgentPolicy {
             is_passive: true, ..
         } => "the next change repairs this",

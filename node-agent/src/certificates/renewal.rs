@@ -78,6 +78,7 @@ impl Certificates {
         let is_old = self.is_due_by_age();
         if changes_authority {
             self.request_renewal(dialer, member).await?;
+            // The leader has to see that this node has moved to the new authority.
             return Ok(AfterRenewal::Reconnect);
         }
         if is_old {

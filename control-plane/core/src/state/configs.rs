@@ -250,14 +250,14 @@ pub(super) fn record_healed(
     group: &GroupName,
     node: NodeId,
     reported_grant: Grant,
-    at: Timestamp,
+    healed_at: Timestamp,
 ) -> Result<Vec<Event>, Rejection> {
     let superseded = || outdated(format!("group {group} waits for another answer"));
     let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
-    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, at) {
+    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed_at) {
         return Err(superseded());
     }
-    configs.healed.insert(node.clone(), at);
+    configs.healed.insert(node.clone(), healed_at);
     Ok(vec![Event::ConfigsHealed {
         group: group.clone(),
         node,

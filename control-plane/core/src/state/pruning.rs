@@ -101,30 +101,30 @@ fn find_release_after_undo(history: &[Revision]) -> Option<Digest> {
         return Some(target.release);
     }
     // The revision of a removal names the removed release. Right after "remove v1", an undo brings
-    // v1 back. But after "remove v1, install v2", it only removes v2 and installs nothing.
+    // v1 back. But after "remove v1, install v2", going back would install nothing.
     let undoes_the_removal = history.last() == Some(target);
     undoes_the_removal.then_some(target.release)
 }
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
 ///
-/// Releases that were never installed are counted separately, so that they displace no proven one.
+/// A release is `retained` once an operation with it has succeeded. Each plugin keeps `keep` of
+/// those and `keep` others, so that mere uploads cannot displace a retained release.
 pub fn list_older<'a>(
     state: &ClusterState,
     releases: impl Iterator<Item = &'a Release>,
     keep: usize,
 ) -> Vec<&'a Release> {
-    let mut groups = BTreeMap::<_, Vec<&Release>>::new();
+    let mut buckets = BTreeMap::<_, Vec<&Release>>::new();
     for release in releases {
-        let has_ever_succeeded = release.retained;
-        let key = (&release.plugin, has_ever_succeeded);
-        groups.entry(key).or_default().push(release);
+        let key = (&release.plugin, release.retained);
+        buckets.entry(key).or_default().push(release);
     }
 
     let mut older = Vec::new();
-    for mut group in groups.into_values() {
-        group.sort_by_cached_key(|release| Reverse(last_use(state, release)));
-        older.extend(group.into_iter().skip(keep).rev());
+    for mut bucket in buckets.into_values() {
+        bucket.sort_by_cached_key(|release| Reverse(last_use(state, release)));
+        older.extend(bucket.into_iter().skip(keep).rev());
     }
     older
 }

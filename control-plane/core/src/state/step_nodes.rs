@@ -27,6 +27,7 @@ pub(super) fn add_joining_node(
     nodes: &BTreeMap<NodeId, Node>,
     node: &NodeId,
 ) {
+    // `churn` records which ephemeral nodes have gone. It exists once the operation has met one.
     let has_ephemeral_nodes = operation.churn.is_some();
     let is_target = match &operation.target {
         Target::AllNodes => true,

@@ -140,7 +140,7 @@ impl Kong {
     }
 }
 
-/// Turns a repeated outage into a failure of the release.
+/// Turns a repeated outage into a failure of the release. Other failures pass through.
 fn blame_release(failure: Failure) -> Failure {
     if failure.code != Code::DATABASE_UNREACHABLE {
         return failure;

@@ -131,7 +131,8 @@ impl Kong {
             };
             *self.installation.version_answer() = Some(VersionAnswer {
                 installation,
-                // Without a stamp, `detect_version` does not reuse this incomplete answer.
+                // `dialect()` returns this version at once. But without a stamp, `detect_version`
+                // does not reuse the incomplete answer.
                 stamp: None,
                 dialect,
                 distribution: None,

@@ -111,23 +111,24 @@ impl Metrics {
         self.has_times = counters.has_times();
 
         let started_at = scrape.period.earliest;
-        let Some((previous_at, earlier)) = self.previous.take() else {
+        let Some((earlier_at, earlier)) = self.previous.take() else {
             self.restart_coverage(&counters);
             self.previous = Some((started_at, counters));
             return None;
         };
+        // A scrape without status codes gave nothing to judge by, so begin as after the first one.
         if !earlier.has_statuses() {
             self.restart_coverage(&counters);
         }
 
         // The previous scrape may have lacked the responses of its last second.
         let period = Period {
-            earliest: previous_at.minus_ms(SYNC_MS),
+            earliest: earlier_at.minus_ms(SYNC_MS),
             latest: scrape.period.latest,
         };
         let batches = subtract_counters(&counters, &earlier, period, &find_route);
         self.remember_routes(&batches);
-        self.judge_coverage(&batches, started_at.since(previous_at));
+        self.judge_coverage(&batches, started_at.since(earlier_at));
         self.previous = Some((started_at, counters));
         Some(batches)
     }

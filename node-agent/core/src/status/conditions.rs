@@ -1,8 +1,9 @@
 //! Finds problems of the node's Kong for the agent's status. These are the checks of `kctl doctor`
 //! that need only what the agent observes anyway, and they use the same codes.
 //!
-//! Most compare two lists of plugins: those in kong.conf, those that `kong prepare` has rendered
-//! for the next reload, those that Kong has loaded, and those that its entities use.
+//! Most compare two of these four lists of plugins: those in kong.conf, those that `kong prepare`
+//! has rendered for the next reload, those that Kong has loaded, and those that its entities use.
+//! Kong's own name for the last list is `enabled_in_cluster`.
 
 use std::collections::BTreeSet;
 

@@ -20,7 +20,7 @@ use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::{batch, churn, configs, fence};
 
-/// Passes the barrier after step `from`, which moves the cursor to the next step.
+/// Passes the barrier after the step at `step_index`, which moves the cursor to the next step.
 ///
 /// `summary` describes the step's result, and `traffic_summary` is its part about traffic. In a
 /// removal, `scan_grant` identifies the scan of Kong that found no configuration of the plugin.
@@ -28,34 +28,34 @@ pub(in crate::state) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
-    from: usize,
+    step_index: usize,
     summary: String,
     traffic_summary: Option<String>,
     scan_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = operation_at_step(state, id, from)?;
-    ensure_barrier_can_pass(state, at, operation, from, scan_grant)?;
+    let operation = operation_at_step(state, id, step_index)?;
+    ensure_barrier_can_pass(state, at, operation, step_index, scan_grant)?;
 
     // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
-    let failed_nodes: Vec<_> = operation.steps[from]
+    let failed_nodes: Vec<_> = operation.steps[step_index]
         .failed_nodes()
         .map(|(node, _)| node.clone())
         .collect();
     let operation = operation_mut(state, id)?;
-    for later_step in &mut operation.steps[from + 1..] {
+    for later_step in &mut operation.steps[step_index + 1..] {
         later_step
             .nodes
             .retain(|node, _| !failed_nodes.contains(node));
     }
 
-    operation.steps[from].checked = traffic_summary;
-    pass_barrier(operation, at, from, summary);
+    operation.steps[step_index].checked = traffic_summary;
+    pass_barrier(operation, at, step_index, summary);
     // If that was the last step, this has the plugin's configurations compared with Kong again.
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::BarrierPassed {
         operation: id.to_owned(),
-        step: from,
+        step: step_index,
     }])
 }
 
@@ -63,27 +63,27 @@ fn ensure_barrier_can_pass(
     state: &ClusterState,
     at: LogStamp,
     operation: &Operation,
-    from: usize,
+    step_index: usize,
     scan_grant: Option<Grant>,
 ) -> Result<(), Rejection> {
     let id = &operation.id;
-    let step = &operation.steps[from];
+    let step = &operation.steps[step_index];
 
     ensure_step_succeeded(state, operation, step)?;
-    if operation.phase == Phase::Paused || operation.required_approval(from).is_some() {
+    if operation.phase == Phase::Paused || operation.required_approval(step_index).is_some() {
         return Err(superseded(id, "it is paused"));
     }
     if operation
-        .baking_until(from)
+        .baking_until(step_index)
         .is_some_and(|until| at.proposed_at < until)
     {
         return Err(superseded(id, "the wave has not baked for long enough"));
     }
 
     ensure_batch_is_ready(state, operation)?;
-    ensure_earlier_barriers_passed(operation, from)?;
+    ensure_earlier_barriers_passed(operation, step_index)?;
     // A removal needs a fresh scan that found no configuration of the plugin in Kong.
-    fence::check(state, operation, from, scan_grant)?;
+    fence::check(state, operation, step_index, scan_grant)?;
     // The step that re-creates deleted configurations ends with a command of its own.
     if step.kind == StepKind::Attach {
         return Err(superseded(

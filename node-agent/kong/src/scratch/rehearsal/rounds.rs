@@ -4,7 +4,7 @@
 //! 2. The *bypasses*. If another plugin than the tested one has answered a request, as `key-auth`
 //!    does without a key, the request is sent again with that plugin turned off.
 //! 3. The *repeats* of requests that the two releases seem to treat differently. They show whether
-//!    the former release answers by chance.
+//!    the former release's own answers vary.
 //!
 //! A hang, a crash or the time limit ends the run early. The rounds come first, because only their
 //! results can stop an upgrade.
@@ -59,6 +59,7 @@ impl<'a> Schedule<'a> {
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
     pub async fn send_to(&self, kong: &mut RehearsalKong) -> Run {
         let mut run = Run::default();
+        // The *background* is what plugins do outside of requests, as in `init_worker`.
         kong.record_background(&mut run).await;
         run.start_log = kong.take_log();
 
@@ -66,7 +67,7 @@ impl<'a> Schedule<'a> {
             kong,
             deadline: Instant::now() + ROUNDS_LIMIT,
         };
-        if self.send_rounds(&mut sender, &mut run).await.is_ok() {
+        if self.send_rounds_and_bypasses(&mut sender, &mut run).await.is_ok() {
             sender.deadline = Instant::now() + REPEATS_LIMIT;
             // The run keeps the repeats that fit into the time.
             let _ended_early = self.send_repeats(&mut sender, &mut run).await;
@@ -78,8 +79,7 @@ impl<'a> Schedule<'a> {
         run
     }
 
-    /// Sends the rounds, and then their bypasses.
-    async fn send_rounds(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
+    async fn send_rounds_and_bypasses(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
         for index in self.order_rounds() {
             let exchange = sender.send(&self.requests[index], &SKIP_NO_PLUGINS).await?;
             run.exchanges.entry(index).or_default().push(exchange);

@@ -91,10 +91,10 @@ pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
         .control_plane
         .iter()
         .map(|url| url.replacen("http://", "https://", 1));
-    let others: Vec<_> = configured
+    let only_configured: Vec<_> = configured
         .filter(|url| !token.members.contains(url))
         .collect();
-    token.members.splice(0..0, others);
+    token.members.splice(0..0, only_configured);
     Ok(Some(token))
 }
 
@@ -144,14 +144,15 @@ impl Certificates {
                     *certificates.unused_token.lock() = Some(credentials(token));
                 }
             }
-            Err(needs_token) => {
-                if let Some(token) = read_join_token(config)? {
+            Err(needs_token) => match read_join_token(config)? {
+                Some(token) => {
                     tracing::info!(why = needs_token.message, "using the join token");
                     certificates.join(credentials(token)).await?;
-                } else if certificates.is_tls_expected(config) {
-                    return Err(needs_token);
                 }
-            }
+                None if certificates.is_tls_expected(config) => return Err(needs_token),
+                // A cluster without encryption needs no certificate.
+                None => {}
+            },
         }
         Ok(certificates)
     }

@@ -114,12 +114,12 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
         for (plugin, nodes) in &record.leftovers {
-            for (node, grant) in nodes {
+            for (node, leftover_grant) in nodes {
                 // If a person has made the node try again, its report quotes that later grant.
-                let latest_grant = state
-                    .nodes
-                    .get(node)
-                    .map_or(*grant, |record| record.latest_grant(*grant));
+                let latest_grant = match state.nodes.get(node) {
+                    Some(record) => record.latest_grant(*leftover_grant),
+                    None => *leftover_grant,
+                };
                 if fleet
                     .answer(node, plugin, latest_grant)
                     .is_some_and(is_fully_removed)
@@ -130,7 +130,7 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
                         node: node.clone(),
                         // A new ephemeral node may take this name before the command is applied.
                         // The grant tells its leftover from this one.
-                        answer: state.is_ephemeral(node).then_some(*grant),
+                        answer: state.is_ephemeral(node).then_some(*leftover_grant),
                     });
                 }
             }
@@ -197,7 +197,7 @@ impl<'a> PlanningRound<'a> {
         }
 
         if let Some(pause) = &operation.interventions.hold {
-            // Nodes that already act may finish; nothing else is decided.
+            // The operation is paused. Nodes that already act may finish; nothing else is decided.
             let verdicts = self.collect_verdicts(step);
             self.waiting
                 .insert(0, gate::describe_pause(operation, pause));
@@ -273,6 +273,7 @@ impl<'a> PlanningRound<'a> {
     }
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
+    /// A *gate* is a check that may also propose a command of its own, such as a pause.
     fn plan_barrier(&mut self, step: &Step) -> Option<Command> {
         // The automatic checks come first, because `gate::evaluate` below may ask a person to
         // approve the wave.
@@ -301,6 +302,7 @@ impl<'a> PlanningRound<'a> {
             WaveGate::Wait => return None,
             WaveGate::Propose(command) => return Some(command),
         }
+        // The wave must stay healthy for the time that the policy sets, and may need approval.
         match gate::evaluate(self, step) {
             WaveGate::Pass => {}
             WaveGate::Wait => return None,

@@ -11,7 +11,7 @@
 //!
 //! Losing the file is safe: the adapter then observes Kong again, reloads once more than needed, or
 //! keeps a link directory longer. Most fields describe one nginx master process, and are reset when
-//! another master runs.
+//! another master runs. A `tree` is the running master with its workers.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod file;
@@ -161,7 +161,8 @@ impl AdapterState {
         }
     }
 
-    /// The template of the last reload or restart, unless others have started Kong since.
+    /// The template of the last reload or restart, unless others have started Kong since. `tree`
+    /// is `None` while Kong is down.
     pub fn template(self, tree: Option<&ProcessTree>) -> Option<PathBuf> {
         let has_new_master = tree.is_some_and(|tree| self.master != Some(tree.master));
         if has_new_master && !self.restarting {

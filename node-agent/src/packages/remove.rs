@@ -82,7 +82,8 @@ impl Packages {
         placement: &Placement,
         tree: &Path,
     ) -> Result<(), Failure> {
-        // The slot's copy tells which files in the tree belong to the release.
+        // The slot's copy tells which files in the tree belong to the release. Its *extras* are the
+        // modules outside the plugin's own directory.
         let dir = self.staged_dir(plugin, placement);
         let root = self.staged_root(plugin, placement);
         let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
@@ -118,8 +119,8 @@ impl Packages {
         }
         self.sync_and_prune_parent(slot);
 
-        // Let LuaRocks uninstall its rocks, unless it runs as another user than the agent, who owns
-        // this tree. In any case, the whole tree is deleted below.
+        // `--method luarocks` promises that LuaRocks removes what it has installed. It cannot if it
+        // runs as another user, because the agent owns this tree. Closing `trash` deletes the rest.
         let work_dir = self.create_private_work_dir()?;
         if !work_dir.rights.drops_root() {
             for rock in luarocks::installed_rocks(&tree) {

@@ -120,10 +120,9 @@ fn validate_agent(
     ensure_not_decommissioned(state, id, nonce)?;
     let existing = state.nodes.get(id);
 
-    // An ephemeral node, such as a container, joins and returns only through the command
-    // `EphemeralChange::Arrive`. Such nodes exist since feature level 3, and only their nonces name
-    // a group.
+    // Ephemeral nodes, such as containers, exist since level 3. Only their nonces name a group.
     let is_ephemeral = state.feature_level >= Level::THREE && nonce::group(nonce).is_some();
+    // Such a node joins and returns only through the command `EphemeralChange::Arrive`.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
     if is_ephemeral && is_unknown_or_silent {
         return Err(outdated(format!("the ephemeral node {id} has gone")));

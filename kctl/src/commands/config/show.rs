@@ -3,6 +3,8 @@
 //! A configuration's *scope* is the service, route, consumer and consumer group that it applies to.
 //! Of a plugin's configurations that apply to a request, the most specific is the *effective* one.
 
+use std::collections::BTreeSet;
+
 use kctl_control_plane::plugin_config::parse_entry;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
@@ -219,7 +221,8 @@ fn to_deck_file(views: &[ConfigView]) -> String {
         .iter()
         .filter_map(|view| parse_entry(view.config.as_ref()?).ok())
         .collect();
-    deck::write(&entries, &Default::default())
+    let no_select_tags = BTreeSet::new();
+    deck::write(&entries, &no_select_tags)
 }
 
 fn effective_table(views: &[ConfigView]) -> Table {

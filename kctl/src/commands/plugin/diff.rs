@@ -83,8 +83,8 @@ async fn pack_as_upgrade(
     }
 
     // With this, `resolve` returns exactly one plugin, or an error that names the command.
-    let needs_single_plugin = Some("diff");
-    let plugin = match resolve(source.request()?, destination, needs_single_plugin).await {
+    let single_plugin_command = Some("diff");
+    let plugin = match resolve(source.request()?, destination, single_plugin_command).await {
         Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
             return Err(fault.hint(hint).into());
         }

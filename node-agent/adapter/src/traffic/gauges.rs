@@ -87,24 +87,24 @@ pub(super) struct Readings {
 
     /// The master and its configured number of workers. A change of either resets `idle_level` and
     /// `request_total`.
-    master_and_size: Option<(ProcessId, Option<usize>)>,
+    master_and_worker_count: Option<(ProcessId, Option<usize>)>,
     workers_changed_at: Option<Instant>,
     idle_level: IdleLevel,
     /// The number of draining workers at the last sample.
     old_workers: u64,
     request_total: RequestTotal,
-    last_scrape: Option<ScrapeCost>,
+    last_scrape: Option<PastScrape>,
 }
 
 /// Decides when the next scrape is due.
 #[derive(Clone, Copy, Debug)]
-struct ScrapeCost {
+struct PastScrape {
     started_at: Instant,
     duration: Duration,
     has_counters: bool,
 }
 
-impl ScrapeCost {
+impl PastScrape {
     /// The pause after this scrape lasts for `interval`, or longer if the scrape was slow.
     fn is_pause_over(self, interval: Duration) -> bool {
         self.started_at.elapsed() >= interval.max(self.duration * METRICS_PAUSE_FACTOR)
@@ -119,9 +119,9 @@ impl Readings {
         configured_workers: Option<usize>,
         new_workers: usize,
     ) {
-        let master_and_size = Some((master, configured_workers));
-        if self.master_and_size != master_and_size {
-            self.master_and_size = master_and_size;
+        let master_and_worker_count = Some((master, configured_workers));
+        if self.master_and_worker_count != master_and_worker_count {
+            self.master_and_worker_count = master_and_worker_count;
             self.request_total = RequestTotal::default();
             self.idle_level.forget();
         }
@@ -230,7 +230,7 @@ impl Readings {
         period: Period,
         pace: Pace,
     ) {
-        self.last_scrape = Some(ScrapeCost {
+        self.last_scrape = Some(PastScrape {
             started_at,
             duration: started_at.elapsed(),
             has_counters: counters.is_some(),
@@ -244,7 +244,7 @@ impl Readings {
 
     /// Whether new workers still need their first scrape, and it is time for it. Their responses
     /// are counted from that scrape on.
-    fn lacks_baseline_for_new_workers(&self, last: ScrapeCost) -> bool {
+    fn lacks_baseline_for_new_workers(&self, last: PastScrape) -> bool {
         self.workers_changed_at.is_some_and(|at| {
             let due_at = at + METRICS_BASELINE_DELAY;
             last.started_at < due_at && due_at <= Instant::now()
@@ -252,7 +252,7 @@ impl Readings {
     }
 
     /// Whether `interval` has passed since the `last` scrape, or new workers need an early one.
-    fn is_scrape_of_counters_due(&self, last: ScrapeCost, interval: Duration) -> bool {
+    fn is_due_after(&self, last: PastScrape, interval: Duration) -> bool {
         // Scraping early or often helps only if Kong has counters to report.
         if !last.has_counters {
             return last.is_pause_over(METRICS_INTERVAL);
@@ -269,10 +269,10 @@ impl Readings {
             Scraping::Never => false,
             Scraping::Seldom => pace != Pace::Idle && last.is_pause_over(METRICS_INTERVAL),
             Scraping::OftenInChange if !is_during_change(pace) => {
-                self.is_scrape_of_counters_due(last, METRICS_INTERVAL)
+                self.is_due_after(last, METRICS_INTERVAL)
             }
             Scraping::OftenInChange | Scraping::Often => {
-                self.is_scrape_of_counters_due(last, METRICS_INTERVAL_IN_CHANGE)
+                self.is_due_after(last, METRICS_INTERVAL_IN_CHANGE)
             }
         }
     }
@@ -312,7 +312,7 @@ mod tests {
         for (started_at, is_due) in [(changed_at, true), (Instant::now(), false)] {
             let mut readings = Readings {
                 workers_changed_at: Some(changed_at),
-                last_scrape: Some(ScrapeCost {
+                last_scrape: Some(PastScrape {
                     started_at,
                     duration: Duration::from_secs(1),
                     has_counters: true,

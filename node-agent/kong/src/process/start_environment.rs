@@ -152,6 +152,7 @@ pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Resul
     let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     forbidden.extend(wanted.nginx().iter().map(|setting| variable(&setting.key)));
     if wanted.go_releases().next().is_some() {
+        // Plugins in Go also need the setting `pluginserver_names`.
         forbidden.push(variable(servers::NAMES));
     }
     match forbidden

@@ -163,6 +163,7 @@ fn expand_command(line: &str, variables: &[(String, String)]) -> Vec<String> {
                 word.replace(&format!("${{{key}}}"), value)
             };
         }
+        // A variable's value may have several words.
         words.extend(word.split_whitespace().map(str::to_owned));
     }
     words

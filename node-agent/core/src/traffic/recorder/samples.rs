@@ -35,11 +35,11 @@ impl Recorder {
             self.count_watched_requests(counts.requests);
         }
         // The exit of a plugin server counts like an uncaught Lua error.
-        counts.lua_errors += self.record_errors(&sample, now);
+        counts.lua_errors += self.record_errors_and_exits(&sample, now);
         counts.crashes += self.record_crashes(&sample);
 
-        let is_first_crash = counts.crashes > 0 && !self.has_recent_crash(now);
-        if is_first_sample || is_reload || is_first_crash {
+        let has_begun_crashing = counts.crashes > 0 && !self.has_recent_crash(now);
+        if is_first_sample || is_reload || has_begun_crashing {
             self.is_report_urgent = true;
         }
 
@@ -90,12 +90,13 @@ impl Recorder {
         self.draft.are_statuses_delayed = sample.are_statuses_delayed;
         self.draft.config_delay_ms = sample.config_delay_ms;
         self.can_count_requests = sample.is_counted;
+        // Some Kongs load a change by a restart instead of a reload.
         self.restarts_for_changes = sample.restarts;
     }
 
     /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
     /// serving workers, and exits of plugin servers.
-    fn record_errors(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
+    fn record_errors_and_exits(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
         let mut count = 0;
         for error in &sample.errors {
             if self.record_error(error, now) {

@@ -18,4 +18,5 @@ pub mod open_enum;
 pub mod operation;
 pub mod proto;
 pub mod saved_entities;
+mod unary;
 mod word_enum;

@@ -27,7 +27,7 @@ impl<T, U> Default for SmallBufferCodec<T, U> {
     }
 }
 
-fn settings() -> BufferSettings {
+pub(crate) fn settings() -> BufferSettings {
     BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
 }
 
@@ -76,14 +76,16 @@ impl<U: Message + Default> Decoder for ShrinkingDecoder<U> {
             self.large_message = None;
         }
 
-        U::decode(bytes)
-            .map(Some)
-            .map_err(|error| Status::internal(error.to_string()))
+        decode(bytes).map(Some)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         settings()
     }
+}
+
+pub(crate) fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, Status> {
+    T::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// How many bytes one message carries.

@@ -15,7 +15,7 @@ use serde::{Serialize, ser};
 
 pub const TIMESTAMP: &str = "google.protobuf.Timestamp";
 
-/// Whether the field is left out while it is empty. `shared/build/main.rs` has the same list.
+/// Whether the field is left out while it is empty. `kctl-proto-generator` has the same list.
 pub fn is_omitted_when_empty(field: &FieldDescriptor) -> bool {
     matches!(
         field.full_name().strip_prefix("kctl.v1."),

@@ -7,7 +7,9 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::error::Error;
+use std::path::PathBuf;
+use std::{env, fs};
 
 /// In the order in which `kctl explain` lists them.
 const FAMILIES: [&str; 7] = [
@@ -36,8 +38,14 @@ const TOPICS: [(&str, &str); 5] = [
     ("token", "Some(Topic::Token)"),
 ];
 
+fn main() -> Result<(), Box<dyn Error>> {
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out.join("codes.rs"), generate()?)?;
+    Ok(())
+}
+
 /// Returns the Rust source, or the file and line of the first mistake.
-pub fn generate() -> Result<String, String> {
+fn generate() -> Result<String, String> {
     let mut variants = String::new();
     let mut entries = String::new();
     let mut seen = BTreeSet::new();

@@ -4,17 +4,12 @@
 //! compiler does not reuse its proofs that a type is `Send`. It would check all types of a member
 //! again for each RPC, which takes longer than all other checks of that crate.
 
-use std::error::Error;
-use std::fs;
-use std::path::Path;
-
 use syn::{Item, ItemTrait, ReturnType, TraitItem, parse_quote};
 
-pub fn rewrite_file(path: &Path) -> Result<(), Box<dyn Error>> {
-    let mut file = syn::parse_file(&fs::read_to_string(path)?)?;
+pub fn rewrite(source: &str) -> syn::Result<String> {
+    let mut file = syn::parse_file(source)?;
     file.items.iter_mut().for_each(rewrite_item);
-    fs::write(path, prettyplease::unparse(&file))?;
-    Ok(())
+    Ok(prettyplease::unparse(&file))
 }
 
 fn rewrite_item(item: &mut Item) {

@@ -236,7 +236,7 @@ impl Agent {
                 Some(spec) => self.accept(spec),
                 None => return ControlFlow::Break(()),
             },
-            _ = self.entities.changed() => {}
+            Ok(()) = self.entities.changed() => {}
             Ok(()) = self.comparisons.changed() => {}
             () = tokio::time::sleep(pause) => {}
             () = wait_for_old_worker_exit(&*self.gateway, old_workers, last_action_at) => {}

@@ -5,6 +5,7 @@
 //! database.
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use kctl_net::http;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -85,15 +86,17 @@ impl AdminApi {
 
     /// Sends a request, and returns the status and the body. If Kong fails because its database is
     /// down, the error says so.
-    pub(super) async fn send(
-        &self,
+    pub(super) fn send<'a>(
+        &'a self,
         method: Method,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<(StatusCode, Vec<u8>), Failure> {
-        // Boxed, because the futures of all callers would grow with it.
-        Box::pin(self.unless_database_fails(&method, self.exchange(method.clone(), path, json)))
-            .await
+        path: &'a str,
+        json: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(StatusCode, Vec<u8>), Failure>> {
+        // Boxed, because the futures of all callers would grow with it, and compile more slowly.
+        Box::pin(async move {
+            let exchange = self.exchange(method.clone(), path, json);
+            self.unless_database_fails(&method, exchange).await
+        })
     }
 
     /// Sends a request and reads the whole body, without a look at the database.

@@ -207,6 +207,8 @@ fn record_ownership(
     let is_newly_managed = record.managed.insert(plugin.clone());
     let is_takeover = is_newly_managed && is_listed;
     if let Some(plugin_spec) = spec_of(spec, plugin) {
-        record.takeovers.record_change(plugin, plugin_spec, is_takeover);
+        record
+            .takeovers
+            .record_change(plugin, plugin_spec, is_takeover);
     }
 }

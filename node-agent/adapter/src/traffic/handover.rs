@@ -75,7 +75,8 @@ impl Handover {
         add_responses(&mut self.scraped_counts, &scraped);
         if !self.logged_counts.is_empty() {
             // Only the first log lines set this time, because it is never cleared.
-            self.scrape_often_until.get_or_insert(now.plus_ms(FREQUENT_AT_START_MS));
+            self.scrape_often_until
+                .get_or_insert(now.plus_ms(FREQUENT_AT_START_MS));
         }
 
         logged.retain(|batch| !self.is_counted_by_metrics(batch));

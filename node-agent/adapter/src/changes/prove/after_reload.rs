@@ -293,7 +293,9 @@ impl Kong {
         baseline.check_handover_finished(tree)?;
 
         let prepared = self.read_prepared()?;
-        let expected = prepared.worker_processes().unwrap_or(baseline.worker_count());
+        let expected = prepared
+            .worker_processes()
+            .unwrap_or(baseline.worker_count());
         check_worker_set(tree, expected, |worker| baseline.is_new(worker))?;
         Ok(prepared)
     }

@@ -67,7 +67,11 @@ impl<'a> Schedule<'a> {
             kong,
             deadline: Instant::now() + ROUNDS_LIMIT,
         };
-        if self.send_rounds_and_bypasses(&mut sender, &mut run).await.is_ok() {
+        if self
+            .send_rounds_and_bypasses(&mut sender, &mut run)
+            .await
+            .is_ok()
+        {
             sender.deadline = Instant::now() + REPEATS_LIMIT;
             // The run keeps the repeats that fit into the time.
             let _ended_early = self.send_repeats(&mut sender, &mut run).await;
@@ -79,7 +83,11 @@ impl<'a> Schedule<'a> {
         run
     }
 
-    async fn send_rounds_and_bypasses(&self, sender: &mut Sender<'_>, run: &mut Run) -> Result<(), EndedEarly> {
+    async fn send_rounds_and_bypasses(
+        &self,
+        sender: &mut Sender<'_>,
+        run: &mut Run,
+    ) -> Result<(), EndedEarly> {
         for index in self.order_rounds() {
             let exchange = sender.send(&self.requests[index], &SKIP_NO_PLUGINS).await?;
             run.exchanges.entry(index).or_default().push(exchange);

@@ -19,7 +19,7 @@
 //! | Pace | The node |
 //! |---|---|
 //! | `Idle` | has no traffic |
-//! | `Busy` | has traffic |
+//! | `Serving` | has traffic |
 //! | `Compared` | has traffic during a rollout, and may be the baseline for the changed nodes |
 //! | `ChangedIdle` | was just changed, and has no traffic |
 //! | `Changed` | was just changed, and has or expects traffic |
@@ -69,7 +69,7 @@ pub struct Monitor {
 fn sample_interval(pace: Pace) -> Duration {
     Duration::from_millis(match pace {
         Pace::Idle => 1_000,
-        Pace::Busy | Pace::Compared => 500,
+        Pace::Serving | Pace::Compared => 500,
         Pace::ChangedIdle | Pace::Changed => 100,
     })
 }
@@ -77,7 +77,7 @@ fn sample_interval(pace: Pace) -> Duration {
 /// The pause between two readings of Kong's gauges.
 fn gauge_interval(pace: Pace) -> Duration {
     Duration::from_millis(match pace {
-        Pace::Idle | Pace::Busy | Pace::ChangedIdle => 1_000,
+        Pace::Idle | Pace::Serving | Pace::ChangedIdle => 1_000,
         Pace::Compared => 500,
         Pace::Changed => 250,
     })

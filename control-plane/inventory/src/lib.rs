@@ -355,8 +355,11 @@ impl Inventory {
         let mut inner = self.lock();
         // The mark of a cloned node expires. Renew it while one of its two agents is being
         // rejected: the stored report is from the other agent, and describes only that machine.
-        if inner.fleet.is_cloned(node, refused.since) {
-            inner.fleet.clones.insert(node.clone(), refused.since);
+        if inner.fleet.is_cloned(node, refused.last_attempt_at) {
+            inner
+                .fleet
+                .clones
+                .insert(node.clone(), refused.last_attempt_at);
         }
         let earlier_rejection = inner.fleet.refused.insert(node.clone(), refused);
         drop(inner);

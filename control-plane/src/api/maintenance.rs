@@ -234,10 +234,11 @@ impl GroupService for Api {
         let reason = request::parse_reason(&request.reason)?;
         let changes = parse_group_changes(&request)?;
 
-        let view =
-            |sources: ViewSources<'_>| sources.group(&group).ok_or_else(|| unknown_group(&group));
+        let find_group = |sources: ViewSources<'_>| sources.group(&group);
         // Fail on an unknown group before asking its agents.
-        self.publisher.view(view)?;
+        if self.publisher.view(find_group).is_none() {
+            return Err(unknown_group(&group).into());
+        }
         self.check_secret_fields(&group, &request.secret_fields)
             .await?;
         // `own_config` lets kctl edit the nodes' declarative files. A Kong that gets its
@@ -256,9 +257,10 @@ impl GroupService for Api {
             })
             .collect();
         let view_after_change = self
-            .propose_or_dry_run(commands, request.dry_run, view)
-            .await?;
-        Ok(Response::new(view_after_change?))
+            .propose_or_dry_run(commands, request.dry_run, find_group)
+            .await?
+            .ok_or_else(|| unknown_group(&group))?;
+        Ok(Response::new(view_after_change))
     }
 }
 

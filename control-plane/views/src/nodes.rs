@@ -33,7 +33,7 @@ impl ViewSources<'_> {
 
     /// Whether a rejected agent still tries to connect, which it does every few seconds.
     fn is_still_connecting(&self, refused: &RejectedAgent) -> bool {
-        self.now.since(refused.since) < LOST_MS
+        self.now.since(refused.last_attempt_at) < LOST_MS
     }
 
     pub fn node(&self, id: &NodeId) -> v1::NodeView {

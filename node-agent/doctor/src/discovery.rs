@@ -246,6 +246,8 @@ fn check_conf_from_process(conf: &Path, tree: &ProcessTree) -> Result<(), Fault>
         return Ok(());
     }
     let Ok(file) = ConfFile::read(conf, Dialect::default().grammar) else {
+        // kctl reads a kong.conf before each edit, so it cannot edit this one while reading fails.
+        // Whether the file may be missing is decided later, by `ensure_files_exist`.
         return Ok(());
     };
     // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.

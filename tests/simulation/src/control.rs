@@ -271,7 +271,7 @@ impl Member {
             nonce: sender.nonce.clone(),
             boot: sender.boot,
             group: group(),
-            since: self.clock(now),
+            last_attempt_at: self.clock(now),
         };
         self.inventory.record_rejection(&sender.node, rejection);
         Some(why)

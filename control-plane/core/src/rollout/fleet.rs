@@ -181,7 +181,8 @@ impl Fleet {
             state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS
         });
         self.refused.retain(|node, agent| {
-            state.nodes.contains_key(node) || now.since(agent.since) < REMEMBER_REJECTED_MS
+            state.nodes.contains_key(node)
+                || now.since(agent.last_attempt_at) < REMEMBER_REJECTED_MS
         });
         self.clones
             .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);

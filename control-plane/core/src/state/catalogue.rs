@@ -174,8 +174,8 @@ pub fn ensure_signed(
     signature::check(keys, signatures, plugin, digest)
 }
 
-/// Adds a release to the catalogue, or adds its signatures to the known release with the same
-/// digest.
+/// Adds a release to the catalogue, with all its signatures. If its digest is registered already,
+/// that record keeps its own signatures and gains those of the upload, as far as it has room.
 pub(super) fn register_release(
     state: &mut ClusterState,
     at: LogStamp,
@@ -196,7 +196,7 @@ pub(super) fn register_release(
         digest: release.digest.to_string(),
     };
 
-    let new_signatures = select_new_signatures(state, &release);
+    let accepted_signatures = select_accepted_signatures(state, &release);
     // Dry runs may have left two kinds of records: this version with other files, and these files.
     drop_provisional_releases_of_version(state, &release);
     replace_provisional_record(state, at, &release);
@@ -207,9 +207,10 @@ pub(super) fn register_release(
         retained: false,
         ..release
     });
-    // A record that was just inserted has all signatures of the upload. An older one may not.
-    if !new_signatures.is_subset(&stored.signatures) {
-        stored.signatures.extend(new_signatures);
+    // Only a record that existed before can lack any: a new one has all signatures of the upload.
+    let lacks_signatures = !accepted_signatures.is_subset(&stored.signatures);
+    if lacks_signatures {
+        stored.signatures.extend(accepted_signatures);
         if evicts_signatures(state.feature_level) {
             evict_excess_signatures(stored);
         }
@@ -226,7 +227,7 @@ fn evicts_signatures(feature_level: Level) -> bool {
 }
 
 /// The signatures of an upload that the catalogue accepts. A release has limited room for them.
-fn select_new_signatures(state: &ClusterState, release: &Release) -> BTreeSet<String> {
+fn select_accepted_signatures(state: &ClusterState, release: &Release) -> BTreeSet<String> {
     let mut signatures = release.signatures.clone();
     if !evicts_signatures(state.feature_level) {
         signatures.retain(|signature| has_room_for_signature(state, release, signature));
@@ -244,7 +245,8 @@ fn drop_provisional_releases_of_version(state: &mut ClusterState, release: &Rele
     });
 }
 
-/// Lets `release` replace the record that a dry run has made of the same files.
+/// Lets `release` replace the record that a dry run has made of the same files. The record keeps
+/// its signatures, and gets none from `release` here.
 fn replace_provisional_record(state: &mut ClusterState, at: LogStamp, release: &Release) {
     if let Some(stored) = state.releases.get_mut(&release.digest)
         && stored.provisional

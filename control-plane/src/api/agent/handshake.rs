@@ -278,6 +278,6 @@ fn rejected_agent(why: RejectReason, hello: &pb::Hello, group: GroupName) -> Rej
         nonce: hello.install_nonce.clone(),
         boot: hello.boot_counter,
         group,
-        since: Timestamp::now(),
+        last_attempt_at: Timestamp::now(),
     }
 }

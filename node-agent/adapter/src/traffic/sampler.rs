@@ -9,7 +9,6 @@
 mod lua_files;
 
 use std::path::Path;
-use std::time::SystemTime;
 
 use kctl_agent_core::gateway::{ServerExit, TrafficSample};
 use kctl_kong::conf::kong_env::KongEnv;
@@ -213,7 +212,9 @@ impl Sampler {
     /// The latest exit of each server that has had one since the last sample. A server restarts at
     /// most once a second.
     fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
-        let prepared_at = clamp_to_now(prepared.modified);
+        // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
+        // present, so `prepared_at` is never later than now.
+        let prepared_at = process::time_of(process::ticks_of(prepared.modified));
         let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
 
         let mut new_exits = Vec::new();
@@ -245,7 +246,10 @@ impl Sampler {
         }
 
         // `open_logs` puts the HTTP proxy's log first, before that of the stream proxy.
-        let proxy_log = self.error_logs.first()?;
+        let Some(proxy_log) = self.error_logs.first() else {
+            // Not reached: `open_logs` runs before the first read, and adds even an unreadable log.
+            return None;
+        };
         let files = Vec::from_iter(proxy_log.ids());
         let is_verified = self.verified_log_files.as_ref() == Some(&files);
         if is_verified || proxy_log.is_written_by(master) {
@@ -257,12 +261,6 @@ impl Sampler {
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
     }
-}
-
-/// Returns `time`, or the present if the clock was set back past it.
-fn clamp_to_now(time: SystemTime) -> Timestamp {
-    let ticks_up_to_now = process::ticks_of(time);
-    process::time_of(ticks_up_to_now)
 }
 
 /// The route of a response in the access log.

@@ -118,7 +118,7 @@ pub enum Pace {
     /// The node has no traffic.
     Idle,
     /// The node has traffic, and no operation runs.
-    Busy,
+    Serving,
     /// The node has traffic during an operation, which may compare it with that of changed nodes.
     Compared,
     /// The node has just been changed, but has no traffic.

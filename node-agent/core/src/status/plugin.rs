@@ -4,11 +4,11 @@
 //! The leader moves an operation forward on this status, so doubt always counts against progress. A
 //! release counts as loaded only once it is *proven*: the agent has checked that Kong runs it. A
 //! plugin counts as removed only once Kong cannot load it any more. An *arranged* release was put
-//! into kong.conf while Kong was down, and has not run yet. A release is *staged* if its files are
-//! on the node.
+//! into kong.conf while Kong was down, and has not run yet.
 //!
 //! `spec` is the plugin's desired state. Its *grant* identifies the leader's request, and
-//! `attempts` has the outcomes of the agent's tries for each grant.
+//! `attempts` has the outcomes of the agent's tries for each grant. `spec.staged` has the releases
+//! whose files the node *should* have. The status answers with those that *are* on its disk.
 
 mod waiting;
 
@@ -102,8 +102,8 @@ impl PluginReport<'_> {
             observed,
             attempts,
         } = *self;
-        let staged = self.staged_releases();
-        let stage = self.stage(&staged);
+        let on_disk = self.releases_on_disk();
+        let stage = self.stage(&on_disk);
         let preflighted = self.preflighted_release();
 
         PluginStatus {
@@ -120,16 +120,16 @@ impl PluginReport<'_> {
                 .map(Box::new),
             word: self.choose_word(stage),
             failure: self.failure().cloned(),
-            waiting: self.find_reason_to_wait(&staged),
-            staged,
+            waiting: self.find_reason_to_wait(&on_disk),
+            staged: on_disk,
             old_workers: observed.kong.facts.old_workers,
         }
     }
 
-    fn stage(&self, staged: &BTreeSet<ReleaseRef>) -> Stage {
+    fn stage(&self, on_disk: &BTreeSet<ReleaseRef>) -> Stage {
         if self.proven_release().is_some() {
             Stage::Enabled
-        } else if !staged.is_empty() || self.may_be_loaded() {
+        } else if !on_disk.is_empty() || self.may_be_loaded() {
             // This includes a plugin that is loaded, but not by this agent.
             Stage::Installed
         } else {
@@ -146,6 +146,8 @@ impl PluginReport<'_> {
         // plugin, name a release even though none is proven.
         let is_removal_unconfirmed = self.spec.enabled.is_none() && self.may_be_loaded();
         if is_removal_unconfirmed {
+            // Any release keeps the removal open, so take the first. The spec has at least one
+            // until the files are to be deleted. After that, the leader waits for `Stage::Absent`.
             return self.spec.staged.first();
         }
         None
@@ -224,7 +226,7 @@ impl PluginReport<'_> {
 
     /// The releases whose files are on the node. The agent stores them by *placement*: a digest
     /// with the method that installed it.
-    fn staged_releases(&self) -> BTreeSet<ReleaseRef> {
+    fn releases_on_disk(&self) -> BTreeSet<ReleaseRef> {
         let Some(stored) = self.observed.stored.get(self.plugin) else {
             return BTreeSet::new();
         };
@@ -234,25 +236,25 @@ impl PluginReport<'_> {
             .iter()
             .chain(&self.spec.enabled)
             .chain(self.observed.proven.listed.get(self.plugin));
-        let mut staged: BTreeSet<ReleaseRef> = known_releases
+        let mut on_disk: BTreeSet<ReleaseRef> = known_releases
             .filter(|release| stored.contains(&release.placement()))
             .cloned()
             .collect();
 
         // The disk has only digests, so any other release is reported without its version.
         for placement in stored {
-            if staged
+            if on_disk
                 .iter()
                 .all(|release| release.placement() != *placement)
             {
                 let unknown_version = "";
-                staged.insert(
+                on_disk.insert(
                     ReleaseRef::new(unknown_version, placement.digest)
                         .with_method(placement.method.clone()),
                 );
             }
         }
-        staged
+        on_disk
     }
 
     fn is_dropped_from_conf(&self) -> bool {

@@ -381,13 +381,13 @@ fn walk(directory: &Path, depth: usize, paths: &mut Vec<PathBuf>) {
 
 /// Files and folders on the way to `path` that the reader may not read or enter.
 fn find_unreadable(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
-    let Some(real) = resolve_safely(path) else {
+    let Some(real) = resolve_trusted_links(path) else {
         return Vec::new();
     };
     path.ancestors()
         .chain(real.ancestors())
         .filter(|step| is_denied(step, reader))
-        .filter_map(resolve_safely)
+        .filter_map(resolve_trusted_links)
         .collect()
 }
 
@@ -399,13 +399,17 @@ fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
     })
 }
 
-/// Resolves the links in `path`. `None` if the owner of one of them may not change its target.
+/// Resolves the links in `path`. Returns `None` if one is not trusted, so that the path is left out
+/// of the report. A link is trusted if its owner could change the target anyway.
 ///
 /// `kctl doctor --fix` makes the reported files readable for all. Without this check, a user could
 /// plant a link to a private file, and so get root to publish it.
-fn resolve_safely(path: &Path) -> Option<PathBuf> {
+fn resolve_trusted_links(path: &Path) -> Option<PathBuf> {
     match Place::resolve(path) {
-        Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
+        Ok(place) => {
+            let are_links_trusted = place.check_writable().is_ok();
+            are_links_trusted.then(|| place.real_path())
+        }
         // A path that cannot be resolved is reported as it is written.
         Err(_) => Some(path.to_owned()),
     }

@@ -26,7 +26,7 @@ pub struct RejectedAgent {
     pub boot: u64,
     pub group: GroupName,
     /// When the agent last tried to connect.
-    pub since: Timestamp,
+    pub last_attempt_at: Timestamp,
 }
 
 /// Why an agent is rejected.

@@ -10,7 +10,7 @@ use kctl_shared::time::Timestamp;
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Finding, Harm};
 use super::verdict::routes::NodeRoutes;
-use super::watch::{ROUTE_REQUESTS, RouteWatch, WatchLength, predict_requests};
+use super::watch::{BRIEF_WATCH_MS, ROUTE_REQUESTS, RouteWatch, WatchLength, predict_requests};
 
 pub(super) struct JudgedNode<'a> {
     pub traffic: NodeTraffic<'a>,
@@ -74,8 +74,11 @@ impl<'a> JudgedNode<'a> {
         // Older agents report no routes at all.
         let can_report_routes = self.traffic.report.routes.is_some();
         let limit_ms = match length {
+            // The first wave with traffic waits for requests on single routes, which take longer to
+            // come than those of a whole node.
             WatchLength::Full => ROUTE_WATCH_MS,
-            WatchLength::Brief => length.limit_ms(),
+            // Later waves, and rollouts that only report harm, add no time for this report.
+            WatchLength::Brief => BRIEF_WATCH_MS,
         };
         can_report_routes && self.traffic.is_busy(self.changed_at, now) && watched_ms < limit_ms
     }

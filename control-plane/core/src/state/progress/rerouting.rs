@@ -105,6 +105,9 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) ->
 ///
 /// - Another operation of the same batch rolls back.
 /// - The leader checks the traffic during a removal, and has found harm.
+///
+/// The cause sets how the operation ends after its rollback: as aborted or as failed. In a batch it
+/// takes the cause of the other operation. A harmful removal ends as aborted.
 fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<RollbackCause> {
     if let Some(sibling) = batch::rolled_back_sibling(state, operation) {
         return Some(if sibling.interventions.aborted {

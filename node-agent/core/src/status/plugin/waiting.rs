@@ -13,16 +13,16 @@ use super::PluginReport;
 use crate::reconcile;
 
 impl PluginReport<'_> {
-    /// `staged` has the releases whose files are on the node.
-    pub(super) fn find_reason_to_wait(&self, staged: &BTreeSet<ReleaseRef>) -> Option<Failure> {
+    /// `on_disk` has the releases whose files are on the node.
+    pub(super) fn find_reason_to_wait(&self, on_disk: &BTreeSet<ReleaseRef>) -> Option<Failure> {
         self.find_wait_for_start()
             .or_else(|| self.find_kept_release())
-            .or_else(|| self.find_obstacle(staged))
+            .or_else(|| self.find_obstacle(on_disk))
     }
 
     /// Finds why the work on the plugin does not go on.
-    fn find_obstacle(&self, staged: &BTreeSet<ReleaseRef>) -> Option<Failure> {
-        if self.is_done(staged) {
+    fn find_obstacle(&self, on_disk: &BTreeSet<ReleaseRef>) -> Option<Failure> {
+        if self.is_done(on_disk) {
             return None;
         }
         let reason_of_last_try = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
@@ -43,14 +43,14 @@ impl PluginReport<'_> {
     }
 
     /// Whether nothing is left to do, so that an earlier reason to wait is out of date.
-    fn is_done(&self, staged: &BTreeSet<ReleaseRef>) -> bool {
+    fn is_done(&self, on_disk: &BTreeSet<ReleaseRef>) -> bool {
         let must_undo_failed_reload = self.observed.rollback_due;
         if must_undo_failed_reload || self.is_drift_repair_stuck() {
             return false;
         }
         // A placement identifies files on the node: a release's digest, and its install method.
         let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
-        let has_wanted_files = staged.iter().map(ReleaseRef::placement).eq(wanted_files);
+        let has_wanted_files = on_disk.iter().map(ReleaseRef::placement).eq(wanted_files);
         self.runs_as_specified() && has_wanted_files
     }
 

@@ -1,7 +1,7 @@
 //! Chooses how often the agent samples Kong's traffic. From the slowest [`Pace`] to the fastest:
 //!
 //! - `Idle`: the node has no traffic.
-//! - `Busy`: it has traffic, and no change is under way.
+//! - `Serving`: it has traffic, and no change is under way.
 //! - `Compared`: the leader may compare its traffic with that of nodes that are being changed.
 //! - `ChangedIdle`, `Changed`: the node itself was just changed, without or with traffic.
 //!
@@ -20,9 +20,9 @@ const AMPLE_REQUESTS: u64 = 5_000;
 impl Recorder {
     /// Chooses how closely Kong has to be sampled now.
     pub fn pace(&self, now: Timestamp) -> Pace {
-        let is_active = self.is_active(now);
+        let has_recent_traffic = self.has_recent_traffic(now);
         if self.was_just_changed(now) {
-            return if is_active || self.expects_traffic() {
+            return if has_recent_traffic || self.expects_traffic() {
                 Pace::Changed
             } else {
                 Pace::ChangedIdle
@@ -33,14 +33,14 @@ impl Recorder {
         if self.routes.is_awaited(now) {
             return Pace::Compared;
         }
-        if !is_active {
+        if !has_recent_traffic {
             return Pace::Idle;
         }
         let is_during_change = self.has_operation || self.routes.has_watches();
         if is_during_change {
             Pace::Compared
         } else {
-            Pace::Busy
+            Pace::Serving
         }
     }
 
@@ -75,7 +75,7 @@ impl Recorder {
     }
 
     /// Whether the node has had requests, errors or crashes lately, or seems to hang.
-    pub(super) fn is_active(&self, now: Timestamp) -> bool {
+    pub(super) fn has_recent_traffic(&self, now: Timestamp) -> bool {
         let timeline = &self.draft.timeline;
         let recent = timeline
             .ending_at(timeline.until)

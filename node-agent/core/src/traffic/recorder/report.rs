@@ -49,6 +49,7 @@ impl Recorder {
     }
 
     fn build_report(&self, now: Timestamp) -> TrafficReport {
+        // `busy` is a forecast: a watch that began now would probably see a request.
         let busy = self.activity.is_busy(now);
         // Errors that plugins have logged themselves are reported without their text.
         let logged = self.logged.list().into_iter().map(|line| LuaError {
@@ -82,7 +83,7 @@ impl Recorder {
 
         // With `abs_diff`, reports continue after the clock was set back.
         let has_interval_passed = now.0.abs_diff(reported_at.0) >= self.report_interval_ms(now);
-        let has_recent_traffic = self.is_active(now);
+        let has_recent_traffic = self.has_recent_traffic(now);
         let leader_awaits_requests = self.routes.is_awaited(now);
         let have_counts_changed = last.errors != report.errors || last.watches != report.watches;
         let needs_regular_reports =
@@ -100,7 +101,7 @@ impl Recorder {
             // The figures by route would be those of the last report, so skip one interval.
             Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
-            Pace::Busy | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
+            Pace::Serving | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
         }
     }
 }

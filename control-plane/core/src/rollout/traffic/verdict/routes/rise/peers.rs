@@ -8,6 +8,9 @@
 //! Peers are other nodes. The [`Subject`] selects the requests, usually those of one route. The
 //! [`Evidence`] counts their answers `before` and `since` the change, on the node and on its peers.
 //! A *share* is the hits among some answers, and a *rise* is a share that has grown.
+//!
+//! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
+//! may be later, such as when all of Kong's workers have the change.
 
 use kctl_shared::routes::{RouteCounts, Span};
 use kctl_shared::statistics::Significance;
@@ -151,8 +154,13 @@ impl<'a> Evidence<'a> {
         let on_peers = self.share(self.peers_since);
         let is_unused_on_peers = on_peers.total == 0 && self.share(self.peers_before).total == 0;
         if is_unused_on_peers {
+            // This tests all answers since the change, and ignores those that the symptom could
+            // not affect. For 5xx, a mix of 500 and 404 passes, because no request has succeeded.
             return watched_ms >= PEER_GRACE_MS && self.spares_no_request();
         }
+
+        // The peers serve the route, so wait longer, and test only `sample`, whose time they have
+        // reported on. Each answer in it must be a hit: the mix of 500 and 404 does not pass.
         let on_node = self.share(sample);
         let hits_all_and_only_here = on_node.hits == on_node.total && on_peers.hits == 0;
         watched_ms >= RARE_PEER_GRACE_MS && hits_all_and_only_here

@@ -1,9 +1,9 @@
 //! One member of the control plane.
 //!
-//! The decisions are in pure crates: [`kctl_core`] (`apply`, `node_spec` and `plan`),
-//! [`kctl_admission`] (what a request leads to) and [`kctl_views`] (what users see). [`kctl_raft`]
-//! and [`kctl_storage`] keep the data. This crate serves gRPC and HTTP on top of them. Its tasks
-//! and the data between them:
+//! The decisions are in pure crates: [`kctl_core`] (`apply` and `node_spec`), [`kctl_rollout`]
+//! (`plan`), [`kctl_admission`] (what a request leads to) and [`kctl_views`] (what users see).
+//! [`kctl_raft`] and [`kctl_storage`] keep the data. This crate serves gRPC and HTTP on top of
+//! them. Its tasks and the data between them:
 //!
 //! ```text
 //! agents ──▶ api::agent ──▶ inventory ──watch──▶ orchestrator ──propose──▶ raft ──▶ state
@@ -17,7 +17,7 @@
 //! everything, [`ports`] are its access to network and disks, [`entry`] is the command line.
 //!
 //! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-core`,
-//! `kctl-views`, `kctl-admission`, `kctl-inventory`, `kctl-raft`, `kctl-storage`.
+//! `kctl-rollout`, `kctl-views`, `kctl-admission`, `kctl-inventory`, `kctl-raft`, `kctl-storage`.
 
 pub mod access;
 pub mod api;

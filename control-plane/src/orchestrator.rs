@@ -1,6 +1,6 @@
 //! The leader's loop that drives rollouts.
 //!
-//! Each *round* calls the pure [`rollout::plan`] with the replicated state and the agents' reports,
+//! Each *round* calls the pure [`kctl_rollout::plan`] with the replicated state and the agents' reports,
 //! proposes the resulting commands, and publishes why operations wait. Any leader can take over:
 //! every input of a plan is in the replicated state or reported again by the agents.
 //!
@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::rollout::waiting::WaitingReport;
-use kctl_core::rollout::{self, Plan};
 use kctl_core::state::command::{Command, Event, Rejection};
 use kctl_inventory::Inventory;
 use kctl_raft::{Consensus, ProposeError};
+use kctl_rollout::Plan;
+use kctl_rollout::waiting::WaitingReport;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ pub(crate) async fn run(
         );
         let plan = || {
             consensus.with_state(|state| {
-                inventory.with_fleet(|fleet| rollout::plan(state, fleet, Timestamp::now()))
+                inventory.with_fleet(|fleet| kctl_rollout::plan(state, fleet, Timestamp::now()))
             })
         };
         tokio::select! {

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, stream};
-use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::SealingKey;
 use kctl_inventory::Inventory;
 use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_raft::{Consensus, ConsensusConfig, Leadership};
+use kctl_rollout::waiting::WaitingReport;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto;

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::members::MemberAddress;
 use kctl_inventory::Inventory;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
 use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::waiting::WaitingReport;
 use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};

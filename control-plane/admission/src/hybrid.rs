@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::rollout::fleet::Liveness;
 use kctl_core::state::operation::Operation;
+use kctl_rollout::fleet::Liveness;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

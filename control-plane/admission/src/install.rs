@@ -6,12 +6,12 @@
 
 use std::cmp::Ordering;
 
-use kctl_core::rollout::runbook;
 use kctl_core::state::installed::InstalledRelease;
 use kctl_core::state::model::{ClusterState, Plugin, Release};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
 use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
+use kctl_rollout::runbook;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;

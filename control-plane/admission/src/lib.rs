@@ -8,7 +8,7 @@
 //! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. A request is a
 //! *retry* if an earlier one had the same id and the same body.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-views`.
+//! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-rollout`, `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod configs;

@@ -1,7 +1,7 @@
 //! Chooses which nodes get a release first, by what their agents report.
 
-use kctl_core::rollout::fleet::Liveness;
-use kctl_core::rollout::traffic;
+use kctl_rollout::fleet::Liveness;
+use kctl_rollout::traffic;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::KongState;
 use kctl_views::ViewSources;

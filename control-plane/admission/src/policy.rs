@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::rollout::waves;
 use kctl_core::state::operation::{
     Accepted, OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck,
 };
+use kctl_rollout::waves;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::probe::Probe;

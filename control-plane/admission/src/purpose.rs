@@ -12,9 +12,9 @@
 
 use std::cmp::Ordering;
 
-use kctl_core::rollout::{runbook, traffic};
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
+use kctl_rollout::{runbook, traffic};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;

@@ -6,9 +6,9 @@
 //! (*scratch*) Kongs on one node. It is part of the *preflight*, the step that tests a release.
 //! It needs feature level 5, because older members of the control plane cannot store it.
 
-use kctl_core::rollout::rehearsal::{choose_node, runs_former_release};
-use kctl_core::rollout::runbook;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
+use kctl_rollout::rehearsal::{choose_node, runs_former_release};
+use kctl_rollout::runbook;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

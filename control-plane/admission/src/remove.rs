@@ -1,8 +1,8 @@
 //! Validates a request to remove a plugin, and builds its operation.
 
-use kctl_core::rollout::runbook;
 use kctl_core::state::operation::OperationKind;
 use kctl_core::state::rejections::not_installed;
+use kctl_rollout::runbook;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;

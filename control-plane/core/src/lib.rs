@@ -1,16 +1,15 @@
-//! The decisions of the control plane, without a clock, a disk or a network.
+//! The state machine of the control plane, without a clock, a disk or a network.
 //!
 //! - [`state`]: the replicated state and the one function that changes it
 //! - [`desired`]: the spec of each node, derived from the state
-//! - [`rollout`]: what the leader proposes next
 //! - [`record`]: the encoding of data that members store and send
 //!
-//! Clocks, disks and connections are in `kctl-control-plane`.
+//! `kctl-rollout` decides what the leader proposes next. Clocks, disks and connections are in
+//! `kctl-control-plane`.
 //!
 //! May use: `kctl-shared`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod desired;
 pub mod record;
-pub mod rollout;
 pub mod state;

@@ -8,17 +8,17 @@
 //! same node replaces it, its reports are ignored. A *clone* is a second agent that runs under the
 //! same node id, for example on a copied machine.
 //!
-//! May use: `kctl-shared`, `kctl-core`.
+//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`.
 
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kctl_core::rollout::clones;
-use kctl_core::rollout::failed_starts::FailedStart;
-use kctl_core::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
 use kctl_core::state::ClusterState;
+use kctl_rollout::clones;
+use kctl_rollout::failed_starts::FailedStart;
+use kctl_rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;

@@ -5,8 +5,8 @@
 //!
 //! Many nodes report equal lists. The *interners* let them share one copy in memory.
 
-use kctl_core::rollout::fleet::AgentReport;
-use kctl_core::rollout::lease::LEASE_MS;
+use kctl_rollout::fleet::AgentReport;
+use kctl_rollout::lease::LEASE_MS;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
 use kctl_shared::time::Timestamp;
@@ -55,7 +55,7 @@ impl Inventory {
         let Some(report) = inner.fleet.reports.get_mut(&handle.node) else {
             return;
         };
-        let was_long_silent = now.since(report.last_seen) >= kctl_core::rollout::fleet::SUSPECT_MS;
+        let was_long_silent = now.since(report.last_seen) >= kctl_rollout::fleet::SUSPECT_MS;
         report.last_seen = now;
         report.lease_until = now.plus_ms(LEASE_MS);
         drop(inner);

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use kctl_core::rollout::lease::LEASE_MS;
+use kctl_rollout::lease::LEASE_MS;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent as pb;

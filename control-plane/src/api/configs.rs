@@ -14,13 +14,13 @@ mod undo;
 mod undo_harm;
 mod views;
 
-use kctl_core::rollout::configs::{applier_report, explain_wait};
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::rejections::unknown_group;
 use kctl_kong_config::Scope;
 use kctl_kong_config::exchange::{self, Listing};
+use kctl_rollout::configs::{applier_report, explain_wait};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;

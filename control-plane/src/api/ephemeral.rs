@@ -9,12 +9,12 @@
 //! group.
 
 use futures_util::StreamExt as _;
-use kctl_core::rollout::failed_starts::FailedStart;
 use kctl_core::state::access::check_agent;
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
 use kctl_core::state::{ClusterState, Command};
 use kctl_net::tls::Token;
+use kctl_rollout::failed_starts::FailedStart;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;

@@ -4,9 +4,9 @@
 //! steps, and proposes the result. If the operation has moved in between, the state machine rejects
 //! it as `SUPERSEDED`, and the leader expands again.
 
-use kctl_core::rollout::runbook;
 use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey};
 use kctl_core::state::{ClusterState, Command, batch};
+use kctl_rollout::runbook;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

@@ -4,12 +4,12 @@
 //! A *hold* keeps a node or a group from changing. A *window* is a time in which changes are
 //! allowed.
 
-use kctl_core::rollout::fleet::{RejectReason, find_reject_reason};
 use kctl_core::state::Command;
 use kctl_core::state::access::Role;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, unknown_node};
 use kctl_core::state::rejections::unknown_group;
 use kctl_core::state::window::Window;
+use kctl_rollout::fleet::{RejectReason, find_reject_reason};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;

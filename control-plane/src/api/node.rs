@@ -8,8 +8,8 @@
 
 mod collect;
 
-use kctl_core::rollout::fleet::{RejectReason, RejectedAgent};
 use kctl_core::state::maintenance::{NodeChange, unknown_node};
+use kctl_rollout::fleet::{RejectReason, RejectedAgent};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;

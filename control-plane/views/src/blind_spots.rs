@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
 use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck};
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_shared::attention::join_names;
 use kctl_shared::blind_spots::{self, Unseen};
 use kctl_shared::name::{GroupName, NodeId};

@@ -6,10 +6,10 @@
 
 mod undo;
 
-use kctl_core::rollout::traffic::later;
-use kctl_core::rollout::traffic::lua_errors::{code_of, plugin_errors};
-use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
 use kctl_core::state::configs::ConfigRevision;
+use kctl_rollout::traffic::later;
+use kctl_rollout::traffic::lua_errors::{code_of, plugin_errors};
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_shared::attention::UNDO_SEPARATOR;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};

@@ -4,7 +4,7 @@
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
 //! directly. All builders are methods of [`ViewSources`], in one file for each topic.
 //!
-//! May use: `kctl-shared`, `kctl-core`.
+//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
 
 mod audit;
@@ -24,9 +24,9 @@ mod releases;
 mod traffic;
 mod warnings;
 
-use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_core::state::model::ClusterState;
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_shared::attention;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Failure;

@@ -4,10 +4,10 @@
 //! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
 //! kctl from changing it. A node is *leaving* while it is being decommissioned.
 
-use kctl_core::rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
-use kctl_core::rollout::{configs, limits};
 use kctl_core::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
 use kctl_core::state::{leftovers, window};
+use kctl_rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
+use kctl_rollout::{configs, limits};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};

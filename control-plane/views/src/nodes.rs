@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::clones;
-use kctl_core::rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
+use kctl_rollout::clones;
+use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};

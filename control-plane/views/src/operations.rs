@@ -6,9 +6,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kctl_core::rollout::fleet::Liveness;
-use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+use kctl_rollout::fleet::Liveness;
+use kctl_rollout::traffic::summary;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1;

@@ -1,7 +1,7 @@
 //! The view of an operation's rehearsal.
 
-use kctl_core::rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
 use kctl_core::state::operation::{Operation, Rehearsal};
+use kctl_rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::{Difference, Gap};
 

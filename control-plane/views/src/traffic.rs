@@ -9,11 +9,11 @@
 
 mod routes;
 
-use kctl_core::rollout::route_watches::operation_key;
-use kctl_core::rollout::traffic::node_traffic::NodeTraffic;
-use kctl_core::rollout::traffic::release::ReleaseTraffic;
-use kctl_core::rollout::traffic::verdict::{self, change};
 use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_rollout::route_watches::operation_key;
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
+use kctl_rollout::traffic::release::ReleaseTraffic;
+use kctl_rollout::traffic::verdict::{self, change};
 use kctl_shared::proto::v1;
 use kctl_shared::routes::{RouteCounts, Series};
 use kctl_shared::time::Timestamp;

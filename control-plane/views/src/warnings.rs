@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::rollout::clones;
-use kctl_core::rollout::fleet::Liveness;
 use kctl_core::state::intervene::suggest_excuse;
 use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_rollout::clones;
+use kctl_rollout::fleet::Liveness;
 use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};

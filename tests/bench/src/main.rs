@@ -5,7 +5,8 @@
 //! executable, or say where they cannot. docs/benchmarks.md explains the figures.
 //!
 //! May use: `kctl-control-plane`, `kctl-views`, `kctl-admission`, `kctl-raft`, `kctl-core`,
-//! `kctl-inside-tests`, `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-shared`, `kctl-tests`.
+//! `kctl-rollout`, `kctl-inside-tests`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
+//! `kctl-shared`, `kctl-tests`.
 
 #![allow(
     clippy::unwrap_used,

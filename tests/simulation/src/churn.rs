@@ -16,10 +16,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::state::Command;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_core::state::operation::{Operation, Phase, StepKind, Verdict};
+use kctl_rollout::lease::LEASE_MS;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;

@@ -12,13 +12,12 @@
 use std::collections::BTreeMap;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout;
-use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use kctl_core::rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
 use kctl_core::state::ephemeral::EphemeralAgent;
 use kctl_core::state::operation::Verdict;
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, plan_registration};
 use kctl_inventory::{Inventory, SessionHandle};
+use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
@@ -187,7 +186,7 @@ impl Member {
         let at = self.clock(now);
         let plan = self
             .inventory
-            .with_fleet(|fleet| rollout::plan(&self.state, fleet, at));
+            .with_fleet(|fleet| kctl_rollout::plan(&self.state, fleet, at));
         self.waiting = plan
             .report
             .values()

@@ -8,8 +8,8 @@
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets
 //! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
 //!
-//! May use: `kctl-shared`, `kctl-core`, `kctl-views`, `kctl-admission`, `kctl-inventory`,
-//! `kctl-agent-core`, `kctl-kong-model`.
+//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`, `kctl-views`, `kctl-admission`,
+//! `kctl-inventory`, `kctl-agent-core`, `kctl-kong-model`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

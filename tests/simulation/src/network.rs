@@ -11,10 +11,10 @@
 
 use std::collections::VecDeque;
 
-use kctl_core::rollout::ephemeral::Arrival;
-use kctl_core::rollout::fleet::RejectReason;
-use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::state::Command;
+use kctl_rollout::ephemeral::Arrival;
+use kctl_rollout::fleet::RejectReason;
+use kctl_rollout::lease::LEASE_MS;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;

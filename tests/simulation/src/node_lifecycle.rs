@@ -13,10 +13,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kctl_core::rollout::NOTHING_LEFT;
 use kctl_core::state::ephemeral::EphemeralChange;
 use kctl_core::state::maintenance::NodeChange;
 use kctl_core::state::{ClusterState, Command};
+use kctl_rollout::NOTHING_LEFT;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 

@@ -3,10 +3,10 @@
 //! rejected or would change nothing.
 
 use kctl_admission::{Decision, Obstacle, hybrid};
-use kctl_core::rollout::runbook;
 use kctl_core::state::model::Release;
 use kctl_core::state::operation::{Intervention, Operation, OperationKind, RequestKey};
 use kctl_core::state::{ClusterState, Command};
+use kctl_rollout::runbook;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;

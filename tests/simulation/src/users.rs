@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::Command;
+use kctl_rollout::fleet::Fleet;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;

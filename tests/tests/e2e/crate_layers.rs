@@ -192,7 +192,12 @@ fn the_tests_of_one_crate_need_the_same_libraries_as_all_tests() {
 #[test]
 fn the_state_machine_depends_on_no_heavy_library() {
     let workspace = Workspace::read();
-    for name in ["kctl-shared", "kctl-core", "kctl-agent-core"] {
+    for name in [
+        "kctl-shared",
+        "kctl-core",
+        "kctl-rollout",
+        "kctl-agent-core",
+    ] {
         let used = workspace.find(name).used_crates();
         for library in ["rustls", "reqwest", "clap", "zip", "tar"] {
             assert!(!used.contains(library), "{name} depends on {library}");

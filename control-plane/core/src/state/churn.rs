@@ -193,7 +193,7 @@ fn needs_refill(operation: &Operation) -> bool {
 
 /// Whether the current step has no node, and no node of an earlier wave is left to show that the
 /// release runs. Nodes that are leaving the cluster do not count.
-pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
+pub fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
     needs_refill(operation)
         && !state
             .staying_nodes_of(&operation.group)

@@ -14,7 +14,7 @@ use super::operation::{EntityWork, Operation, Phase, StepKind};
 
 /// Whether all members use the order of this module. Older ones go by the plugins' names, and two
 /// leaders must derive the same spec.
-pub(crate) fn is_ordered(state: &ClusterState) -> bool {
+pub fn is_ordered(state: &ClusterState) -> bool {
     state.feature_level >= Level::FIVE
 }
 

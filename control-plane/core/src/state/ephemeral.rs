@@ -199,7 +199,7 @@ fn arrive(
 }
 
 /// Those of the node's `plugins` that the group does not want there, and that nothing would remove.
-pub(crate) fn find_unwanted_plugins(
+pub fn find_unwanted_plugins(
     state: &ClusterState,
     node: &NodeId,
     group: &GroupName,

@@ -122,7 +122,7 @@ fn ensure_may_intervene(
 /// Whether the operation may get one more note. The limit never blocks an abort, or an excuse
 /// during a rescue such as a rollback. These add at most one note for the abort, and one for each
 /// node.
-pub(crate) fn has_room_for(
+pub fn has_room_for(
     state: &ClusterState,
     operation: &Operation,
     intervention: &Intervention,
@@ -189,7 +189,7 @@ fn describe_pause(
 ) -> InterventionNote {
     let reason = match cause {
         // Keep this format. Older notes have no `failure` field, so
-        // `rollout::older_releases::is_pause_for` recognizes them by this text.
+        // `kctl_rollout::older_releases::is_pause_for` recognizes them by this text.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
         PauseCause::Wave(wave) => format!("after wave {wave}"),
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),

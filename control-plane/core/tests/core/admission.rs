@@ -2,12 +2,12 @@
 //! Contains no tests.
 
 use kctl_admission::Decision;
-use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::waiting::WaitingReport;
 use kctl_core::state::ClusterState;
 use kctl_core::state::model::Release;
 use kctl_core::state::operation::{Operation, Policy, TrafficCheck};
 use kctl_core::state::target::Target;
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::waiting::WaitingReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;

@@ -4,11 +4,11 @@
 //! [`World`] only supplies a state and a template for operations here. The plugins of a batch are
 //! `a`, `b` and `c`. `SUPERSEDED` rejects a command that the present state does not allow.
 
-use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::{self, runbook};
 use kctl_core::state::batch::MAX_BATCH;
 use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey, Verdict};
 use kctl_core::state::{ClusterState, Command, apply, invariants};
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::runbook;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
@@ -258,7 +258,7 @@ impl RunningBatch {
 
     /// What the leader would propose for the plugin's operation, and the reasons why it waits.
     fn plan(&self, plugin: &str) -> (Option<Command>, Vec<String>) {
-        let plan = rollout::plan(&self.state, &Fleet::default(), self.now);
+        let plan = kctl_rollout::plan(&self.state, &Fleet::default(), self.now);
         let id = &self.operation_of(plugin).id;
         let reasons = plan.report[id]
             .iter()

@@ -10,17 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::configs::explain_wait;
-use kctl_core::rollout::fleet::{AgentReport, Fleet};
-use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::plan;
-use kctl_core::rollout::route_watches::list_changes;
 use kctl_core::state::command::{Event, Rejection};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::{ClusterState, Command, apply, restore_from_backup};
+use kctl_rollout::configs::explain_wait;
+use kctl_rollout::fleet::{AgentReport, Fleet};
+use kctl_rollout::lease::LEASE_MS;
+use kctl_rollout::plan;
+use kctl_rollout::route_watches::list_changes;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::digest::Digest;

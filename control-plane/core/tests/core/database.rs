@@ -4,8 +4,8 @@
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
-use kctl_core::rollout::traffic::verdict::change::measure_baseline;
 use kctl_core::state::operation::{Phase, Policy};
+use kctl_rollout::traffic::verdict::change::measure_baseline;
 use kctl_shared::codes::Code;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};

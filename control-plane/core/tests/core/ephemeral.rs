@@ -11,10 +11,6 @@
 use std::collections::BTreeSet;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::ephemeral::Arrival;
-use kctl_core::rollout::fleet::{AgentReport, Fleet, LOST_MS, RejectReason};
-use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::plan;
 use kctl_core::state::Command;
 use kctl_core::state::access::{AccessChange, TokenPurpose, TokenRecord};
 use kctl_core::state::churn::Departure;
@@ -22,6 +18,10 @@ use kctl_core::state::ephemeral::EphemeralAgent;
 use kctl_core::state::maintenance::NodeChange;
 use kctl_core::state::operation::{Intervention, OnFailure, Operation, Phase, StepKind};
 use kctl_core::state::target::Target;
+use kctl_rollout::ephemeral::Arrival;
+use kctl_rollout::fleet::{AgentReport, Fleet, LOST_MS, RejectReason};
+use kctl_rollout::lease::LEASE_MS;
+use kctl_rollout::plan;
 use kctl_shared::audit::verify;
 use kctl_shared::certificate::UNLIMITED_USES;
 use kctl_shared::codes::Code;

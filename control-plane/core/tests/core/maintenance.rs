@@ -17,11 +17,11 @@
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::fleet::{RejectReason, find_reject_reason};
 use kctl_core::state::Command;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, has_outdated_state};
 use kctl_core::state::model::Node;
 use kctl_core::state::operation::{OperationKind, Phase, Step, StepKind, Verdict};
+use kctl_rollout::fleet::{RejectReason, find_reject_reason};
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;

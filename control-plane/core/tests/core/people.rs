@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::rollout::runbook;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{
     Intervention, OnFailure, OperationKind, Phase, Policy, RequestKey, StepKind,
 };
+use kctl_rollout::runbook;
 use rand::RngExt as _;
 
 use crate::world::{World, node};

@@ -11,11 +11,6 @@ use std::sync::Arc;
 
 use kctl_admission::Decision;
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use kctl_core::rollout::fleet::{AgentReport, Fleet, find_reject_reason};
-use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::plan;
-use kctl_core::rollout::waiting::WaitingOn;
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_core::state::model::NodeFacts;
@@ -24,6 +19,11 @@ use kctl_core::state::target::Target;
 use kctl_core::state::{
     CONTROL_PLANE, ClusterState, Command, apply_by, invariants, plan_registration,
 };
+use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_rollout::fleet::{AgentReport, Fleet, find_reject_reason};
+use kctl_rollout::lease::LEASE_MS;
+use kctl_rollout::plan;
+use kctl_rollout::waiting::WaitingOn;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

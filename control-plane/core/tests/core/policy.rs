@@ -15,12 +15,12 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::rollout::runbook;
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{
     Intervention, MAX_NOTES, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind,
     Verdict,
 };
+use kctl_rollout::runbook;
 use kctl_shared::codes::Code;
 
 use crate::people::ActionCounts;

@@ -1,7 +1,6 @@
 //! Tests which node rehearses an upgrade, what its report decides, and the dry run.
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::rehearsal::choose_node;
 use kctl_core::state::Command;
 use kctl_core::state::ephemeral::boot_spec;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
@@ -10,6 +9,7 @@ use kctl_core::state::operation::{
     Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
 };
 use kctl_core::state::target::Target;
+use kctl_rollout::rehearsal::choose_node;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::rollout::route_watches::{MAX_SCOPES, list_changes};
 use kctl_core::state::operation::TrafficCheck;
+use kctl_rollout::route_watches::{MAX_SCOPES, list_changes};
 use kctl_shared::name::NodeId;
 use kctl_shared::routes::{RouteScope, RouteSelector};
 

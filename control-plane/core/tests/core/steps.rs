@@ -6,7 +6,6 @@
 //! `World::new(seed, nodes)` makes a group of model agents. `run(n)` lets `n` rounds of 250 ms
 //! pass, and `finish` ends the faults of the agents and runs the operation to its end.
 
-use kctl_core::rollout;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{PauseCause, Phase, Policy, StepKind, StepPhase};
 use kctl_shared::operation_id::OperationId;
@@ -165,7 +164,7 @@ fn a_scan_for_another_operation_does_not_pass_the_admin_api_fence() {
             ..EntityReport::default()
         };
         fleet.reports.get_mut(&applier.node).unwrap().status.task = Some(empty_scan);
-        let plan = rollout::plan(&world.state, &fleet, world.now);
+        let plan = kctl_rollout::plan(&world.state, &fleet, world.now);
         plan.commands
             .iter()
             .any(|command| matches!(command, Command::AdvanceCursor { .. }))

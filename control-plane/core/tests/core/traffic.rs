@@ -10,8 +10,8 @@
 //! The plugin is `golden`, and the node of the first wave is the *canary*.
 //! `set_answers(node, a, b)` gives clients the answers `a` without the plugin, and `b` with it.
 
-use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
+use kctl_rollout::traffic::summary;
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::spec::{KongFacts, KongState};

@@ -1,8 +1,8 @@
 //! Tests how an install acts on the traffic of the plugin's routes, and what its summary claims.
 //! The nodes' totals show nothing but successes. `traffic.rs` explains the fixtures.
 
-use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, Phase, Policy, StepKind, TrafficCheck};
+use kctl_rollout::traffic::summary;
 use kctl_shared::codes::Code;
 use kctl_shared::routes::RouteLabel;
 

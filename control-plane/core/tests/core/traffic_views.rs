@@ -1,8 +1,8 @@
 //! Tests what people see of the agents' traffic reports: the table of the plugin's routes, and
 //! warnings about blind spots. Each test edits the reports that the leader has.
 
-use kctl_core::rollout::route_watches::operation_key;
 use kctl_core::state::operation::{Phase, TrafficCheck};
+use kctl_rollout::route_watches::operation_key;
 use kctl_shared::route_table::RouteTable;
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::timeline::{Counts, Slice};

@@ -18,9 +18,9 @@ mod routes;
 #[path = "verdict/scenario.rs"]
 mod scenario;
 
-use kctl_core::rollout::traffic::verdict::change::Change;
-use kctl_core::rollout::traffic::verdict::finding::{Certainty, Finding, Harm};
-use kctl_core::rollout::traffic::verdict::judge;
+use kctl_rollout::traffic::verdict::change::Change;
+use kctl_rollout::traffic::verdict::finding::{Certainty, Finding, Harm};
+use kctl_rollout::traffic::verdict::judge;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::WATCH_MS;

@@ -25,14 +25,13 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout;
-use kctl_core::rollout::fleet::Fleet;
-use kctl_core::rollout::lease::LEASE_MS;
-use kctl_core::rollout::waiting::WaitingOn;
 use kctl_core::state::history::Revision;
 use kctl_core::state::model::{Node, NodeFacts};
 use kctl_core::state::operation::{Operation, Phase, Policy, StepKind, StepPhase};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants};
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::lease::LEASE_MS;
+use kctl_rollout::waiting::WaitingOn;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -449,7 +448,7 @@ impl World {
 
     fn run_leader(&mut self) {
         for _ in 0..PLANS_PER_ROUND {
-            let plan = rollout::plan(&self.state, &self.fleet, self.now);
+            let plan = kctl_rollout::plan(&self.state, &self.fleet, self.now);
             self.waiting = plan.report.get(&self.current).cloned().unwrap_or_default();
             if plan.commands.is_empty() {
                 return;

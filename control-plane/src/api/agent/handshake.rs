@@ -11,12 +11,12 @@
 //! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
 //! desired states. An *ephemeral* node joins and leaves without a person's approval.
 
-use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use kctl_core::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use kctl_core::state::access::check_agent;
 use kctl_core::state::ephemeral::AgentStart;
 use kctl_core::state::{Command, plan_registration};
 use kctl_inventory::{AgentRequest, SessionHandle};
+use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

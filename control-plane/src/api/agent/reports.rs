@@ -3,7 +3,7 @@
 //! Reports go into the *inventory*, the leader's in-memory table of nodes. The more agents are
 //! connected, the less often the leader asks each for a heartbeat.
 
-use kctl_core::rollout::migrations::may_finish;
+use kctl_rollout::migrations::may_finish;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;

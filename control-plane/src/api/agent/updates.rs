@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::route_watches::{self, WatchVersion, WatchedChange};
+use kctl_rollout::route_watches::{self, WatchVersion, WatchedChange};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;

@@ -5,13 +5,13 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
-use kctl_core::rollout::route_watches::collect_scopes;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::{self, Json};
+use kctl_rollout::route_watches::collect_scopes;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::rollout::traffic::summary::OLDER_MEMBER;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
+use kctl_rollout::traffic::summary::OLDER_MEMBER;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;

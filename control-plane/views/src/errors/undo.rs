@@ -5,12 +5,12 @@
 //! In both, `undo_to` is set if the revision is itself an undo. A running operation is in neither
 //! history yet; one that is `rehearsal_only` is a dry run, and never the cause.
 
-use kctl_core::rollout::traffic::later;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::history::Revision;
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{Operation, OperationKind, Phase};
 use kctl_core::state::target::Target;
+use kctl_rollout::traffic::later;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout;
 use kctl_core::state::operation::StepKind;
 use kctl_net::network::{Tcp, dialer};
 use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
@@ -110,7 +109,7 @@ pub fn run(report: &mut Report, rounds: usize, nodes: usize) {
 /// Prints and returns the median milliseconds of `plan`.
 fn measure_plan(phase: &str, world: &World, rounds: usize) -> f64 {
     let times = time_calls(rounds, || {
-        drop(black_box(rollout::plan(
+        drop(black_box(kctl_rollout::plan(
             &world.state,
             &world.fleet,
             world.now,

@@ -133,7 +133,7 @@ impl Configs {
     }
 
     /// Whether the audit log already has what `node` restored at `at`.
-    pub(crate) fn is_heal_recorded(&self, node: &NodeId, at: Timestamp) -> bool {
+    pub fn is_heal_recorded(&self, node: &NodeId, at: Timestamp) -> bool {
         self.healed
             .get(node)
             .is_some_and(|recorded| *recorded >= at)

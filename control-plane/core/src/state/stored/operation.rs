@@ -168,12 +168,12 @@ impl Operation {
         self.steps.iter().filter(|step| !step.is_over())
     }
 
-    pub(crate) fn is_in_any_step(&self, node: &NodeId) -> bool {
+    pub fn is_in_any_step(&self, node: &NodeId) -> bool {
         self.steps.iter().any(|step| step.nodes.contains_key(node))
     }
 
     /// Whether all other nodes of the operation are excused.
-    pub(crate) fn is_last_unexcused_node(&self, node: &NodeId) -> bool {
+    pub fn is_last_unexcused_node(&self, node: &NodeId) -> bool {
         let excused = &self.interventions.excused;
         self.nodes()
             .iter()

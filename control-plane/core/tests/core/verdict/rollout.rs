@@ -1,10 +1,10 @@
 //! Draws the nodes' traffic from a [`Scenario`], and runs a rollout on it by the leader's rules.
 
-use kctl_core::rollout::traffic::verdict::change::Change;
-use kctl_core::rollout::traffic::verdict::finding::Finding;
-use kctl_core::rollout::traffic::verdict::judge;
-use kctl_core::rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
-use kctl_core::rollout::traffic::watch::{PeerCandidates, RouteWatch, WatchLength, WatchProgress};
+use kctl_rollout::traffic::verdict::change::Change;
+use kctl_rollout::traffic::verdict::finding::Finding;
+use kctl_rollout::traffic::verdict::judge;
+use kctl_rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
+use kctl_rollout::traffic::watch::{PeerCandidates, RouteWatch, WatchLength, WatchProgress};
 use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, SLICE_MS, Slice, Timeline};

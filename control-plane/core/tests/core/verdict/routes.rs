@@ -1,6 +1,6 @@
 //! Seeded rollouts on nodes that count by route.
 
-use kctl_core::rollout::traffic::verdict::finding::Harm;
+use kctl_rollout::traffic::verdict::finding::Harm;
 use kctl_shared::routes::ROUTE_WATCH_MS;
 use kctl_shared::timeline::SLICE_MS;
 use rand::SeedableRng as _;

@@ -5,7 +5,6 @@
 //! files it has. An operation continues without an *excused* node, and includes only *staying*
 //! nodes: those that are neither leaving, nor ephemeral and silent.
 
-use kctl_core::rollout;
 use kctl_core::state::operation::{OperationKind, StepKind};
 use kctl_core::state::{ClusterState, LogStamp};
 use kctl_shared::audit::verify;
@@ -123,7 +122,7 @@ impl World {
 
     #[track_caller]
     pub fn assert_leader_is_idle(&self) {
-        let plan = rollout::plan(&self.state, &self.fleet, self.now);
+        let plan = kctl_rollout::plan(&self.state, &self.fleet, self.now);
         assert!(plan.commands.is_empty(), "seed {}: {plan:?}", self.seed);
     }
 

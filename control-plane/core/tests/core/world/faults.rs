@@ -3,10 +3,10 @@
 //!
 //! A parameter `n` is the number of a node. An *entity* is a configuration of the plugin in Kong.
 
-use kctl_core::rollout::fleet::Fleet;
 use kctl_core::state::maintenance::NodeChange;
 use kctl_core::state::model::Node;
 use kctl_core::state::operation::{OperationKind, StepKind};
+use kctl_rollout::fleet::Fleet;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Grant, KongFacts};
 use kctl_shared::timeline::Counts;

@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 
 use kctl_admission::Decision;
-use kctl_core::rollout::runbook;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::Release;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
 use kctl_core::state::target::Target;
 use kctl_core::state::{ClusterState, Command, apply, ensure_no_conflict};
+use kctl_rollout::runbook;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use kctl_admission::Decision;
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::fleet::{AgentReport, Fleet, ReportInterner};
 use kctl_core::state::model::{NodeFacts, Release};
 use kctl_core::state::operation::{Operation, Phase, StepKind, Verdict};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_inside_tests::fleet::agents::{ready_kong, verified_statuses};
+use kctl_rollout::fleet::{AgentReport, Fleet, ReportInterner};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;

@@ -105,11 +105,11 @@ impl Step {
         self.entries().filter(|(_, entry)| entry.verdict.is_none())
     }
 
-    pub(crate) fn has_open_nodes(&self) -> bool {
+    pub fn has_open_nodes(&self) -> bool {
         self.open_nodes().next().is_some()
     }
 
-    pub(crate) fn has_verified_nodes(&self) -> bool {
+    pub fn has_verified_nodes(&self) -> bool {
         self.verified_nodes().next().is_some()
     }
 
@@ -118,7 +118,7 @@ impl Step {
         self.nodes.get(node)?.grant
     }
 
-    pub(crate) fn last_verdict_at(&self) -> Option<Timestamp> {
+    pub fn last_verdict_at(&self) -> Option<Timestamp> {
         self.nodes
             .values()
             .filter_map(|entry| entry.finished_at)

@@ -1,0 +1,123 @@
+//! Plans the *attach* step, which re-creates the plugin configurations (*entities*) that a removal
+//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
+//! does the work.
+//!
+//! The step ends when two complete *scans*, in which the applier lists the entities in Kong, show
+//! all that the removal recorded. Entities that Kong rejects do not block it.
+
+use kctl_core::desired::node_spec;
+use kctl_core::state::command::Command;
+use kctl_core::state::model::ClusterState;
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural;
+use kctl_shared::spec::{EntityReport, Grant, NodeStatus};
+
+use super::data_planes::{self, WaitUntil};
+use super::detach::{applier_report, wait_for_plane};
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
+
+/// Complete scans in sequence that must show every entity, or that Kong refused it.
+const COMPLETE_SCANS: u64 = 2;
+/// How many refused entities are named one by one.
+const MAX_LISTED_REFUSALS: usize = 20;
+
+/// Returns the command that ends the step, or records in `round` why the step still waits.
+pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
+    let operation = round.operation;
+    let applier = operation.applier.as_ref()?.node.clone();
+    let Some((scan, _)) = applier_report(round) else {
+        let message = format!("{applier} is about to re-create plugin configurations");
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
+    };
+
+    // List rejected entities before any return below, so that users see them while the step waits.
+    // They do not block it.
+    report_refusals(round, scan);
+
+    // The applier must find the entities in consecutive scans.
+    if let Some(obstacle) = &scan.waiting {
+        return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
+    }
+    if scan.attached_in_a_row < COMPLETE_SCANS {
+        let configurations = plural::count(operation.entities.len(), "plugin configuration");
+        let message = format!("{applier} is re-creating {configurations}");
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
+    }
+
+    // In hybrid mode, wait for each data plane that lacks the entities (`late`), unless its Kong
+    // has stopped.
+    if let Some(data_plane) = data_planes::find_lagging(
+        round.state,
+        round.fleet,
+        round.now,
+        &scan.late,
+        WaitUntil::Stopped,
+    ) {
+        return wait_for_plane(round, data_plane);
+    }
+    if let Some(former) = find_active_former_applier(round) {
+        let message = format!(
+            "{former} worked on plugin configurations before and has not confirmed yet that \
+             it stopped"
+        );
+        return round.wait_for(&former, Code::IN_PROGRESS, message);
+    }
+
+    Some(Command::ConcludeAttach {
+        operation: operation.id.clone(),
+        from: operation.cursor,
+        refused: scan.refused.clone(),
+        summary: summarize(operation.entities.len(), scan.refused.len()),
+    })
+}
+
+fn report_refusals(round: &mut PlanningRound<'_>, scan: &EntityReport) {
+    for (id, refusal) in scan.refused.iter().take(MAX_LISTED_REFUSALS) {
+        let scope = round.operation.entities.get(id).map_or("", String::as_str);
+        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
+        let since = round.step_started_at();
+        round.waiting.push(WaitingOn {
+            node: None,
+            reason: refusal.code.clone(),
+            message,
+            since,
+        });
+    }
+}
+
+fn summarize(total: usize, refused_count: usize) -> String {
+    let restored_count = total.saturating_sub(refused_count);
+    let configurations = plural::count(total, "configuration");
+    let are = plural::verb(restored_count, "are");
+    let mut summary =
+        format!("{restored_count} of {configurations} {are} there again (checked twice)");
+    if refused_count > 0 {
+        summary.push_str(&format!("; {refused_count} refused by Kong"));
+    }
+    summary
+}
+
+/// A former applier that has not stopped yet. It could re-create entities that people delete after
+/// the operation.
+fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
+    let applier = round.operation.applier.as_ref()?;
+    for (node, replaced_at) in &applier.replaced {
+        let has_confirmed = round
+            .current_report(node)
+            .is_some_and(|report| has_seen_grant(round.state, node, &report.status, *replaced_at));
+        let has_lease_expired = round.now >= round.fleet.busy_until(node);
+        if !has_confirmed && !has_lease_expired {
+            return Some(node.clone());
+        }
+    }
+    None
+}
+
+/// Whether the agent's report follows a spec (its desired state) that is at least as new as
+/// `grant`, the log position that replaced it as applier. A spec with the same content as the one
+/// before is not sent again, so an equal hash counts too.
+fn has_seen_grant(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
+    status.observed_generation >= grant.index || status.spec_hash == node_spec(state, node).hash()
+}

@@ -1,0 +1,215 @@
+//! Decides when a step of an operation is over for a node ([`judge`]), and what a removal needs
+//! beyond that to pass the *barrier* at the step's end ([`check_removal_barrier`]).
+//!
+//! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that
+//! its agent reports under that grant. An answer that shows what the step requires is a *proof*,
+//! and verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that
+//! users see.
+//!
+//! To *excuse* a node is to go on without it. A node is *held* while a person forbids changes on
+//! it, and *ephemeral* if it may end at any time, as a container does.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+mod explain;
+mod removal;
+
+use kctl_core::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
+use kctl_shared::method::Method;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural;
+use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
+use kctl_shared::time::Timestamp;
+
+use self::explain::explain_wait;
+use super::node_lookup::JoinedNode;
+use super::proof::RequiredProof;
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
+use super::{clones, database, limits, next_start, preflight, rescue};
+
+pub(crate) use self::removal::check_removal_barrier;
+
+/// Whether the step is over for a node, or why it still waits for the node.
+pub(crate) enum Judgement {
+    Decided(Verdict),
+    Waiting(WaitingOn),
+}
+
+/// Judges one node that was dispatched under `grant` and has no verdict yet. `joined` combines the
+/// node's entry in the step, its record in the state, and its agent's report.
+pub(crate) fn judge(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    proof: &RequiredProof,
+    joined: &JoinedNode<'_>,
+    grant: Grant,
+) -> Judgement {
+    let dispatched_at = joined.entry.dispatched_at.unwrap_or(round.now);
+    let clone_wait = clones::check_node(round, joined.node);
+    // If two machines run under this node's id, the answer of one says nothing about the other.
+    let answer = match clone_wait {
+        Some(_) => None,
+        None => joined.answer(&round.operation.plugin, grant),
+    };
+
+    // The answer comes first, so that a proof counts even if the node is held or overdue by now.
+    if let Some(verdict) = answer.and_then(|answer| judge_answer(step, proof, joined, answer)) {
+        return Judgement::Decided(verdict);
+    }
+
+    if can_go_on_without(round, step, joined, answer, dispatched_at) {
+        return Judgement::Decided(Verdict::Excused);
+    }
+
+    // The hold is checked before the deadline, so that a held node cannot time out.
+    if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
+        return Judgement::Waiting(hold);
+    }
+
+    let waiting = clone_wait.unwrap_or_else(|| explain_wait(round, joined, answer, dispatched_at));
+    if has_timed_out(round, step, joined, &waiting, dispatched_at) {
+        let deadline_ms = round.operation.policy.node_deadline_ms;
+        return Judgement::Decided(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
+    }
+    Judgement::Waiting(waiting)
+}
+
+fn has_timed_out(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    joined: &JoinedNode<'_>,
+    waiting: &WaitingOn,
+    dispatched_at: Timestamp,
+) -> bool {
+    // Removals and rollbacks wait for as long as it takes.
+    if step.kind.must_succeed_everywhere() {
+        return false;
+    }
+    // An unreachable ephemeral node has probably ended, which is no failure of the step.
+    if joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE {
+        return false;
+    }
+    // A new leader fails no node until the agents have had time to report to it.
+    round.fleet.is_grace_over(round.now)
+        && round.now.since(dispatched_at) > round.operation.policy.node_deadline_ms
+}
+
+/// Whether the leader may excuse the node without asking a person. It may if the node's Kong is
+/// down but has the change for its next start, or if a rollback only has files left to delete
+/// there.
+fn can_go_on_without(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    joined: &JoinedNode<'_>,
+    answer: Option<&PluginStatus>,
+    dispatched_at: Timestamp,
+) -> bool {
+    // Older members would not record that the excused node may still have the plugin.
+    if round.state.feature_level < Level::THREE {
+        return false;
+    }
+    let awaits_start = !joined.is_ephemeral()
+        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
+    awaits_start || rescue::can_leave_files_behind(round, step, joined.node, answer, dispatched_at)
+}
+
+/// Returns the verdict that the answer alone justifies, if any.
+fn judge_answer(
+    step: &Step,
+    proof: &RequiredProof<'_>,
+    joined: &JoinedNode<'_>,
+    answer: &PluginStatus,
+) -> Option<Verdict> {
+    let status = &joined.report?.status;
+    let is_kong_running = status.kong.state == KongState::Running;
+
+    // An agent that has yet to take a reload back already reports the former release, although its
+    // Kong may still run the new one.
+    if step.kind == StepKind::Restore && is_kong_running && has_pending_rollback(status) {
+        return None;
+    }
+    // A node that is still out of its load balancer can fail, but has not succeeded yet.
+    let is_drained = step.kind.reloads() && status.drained;
+    if is_drained && answer.failure.is_none() {
+        return None;
+    }
+
+    if proof.is_given(joined.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
+        return Some(Verdict::Verified);
+    }
+
+    // A container that is starting or ending is no failure of the release. If it has gone, another
+    // one takes its place.
+    let may_be_leaving = joined.is_ephemeral() && !is_kong_running && step.kind.reloads();
+    if step.kind.must_succeed_everywhere() || may_be_leaving {
+        return None;
+    }
+    answer.failure.clone().map(Verdict::Failed)
+}
+
+fn has_pending_rollback(status: &NodeStatus) -> bool {
+    status
+        .conditions
+        .iter()
+        .any(|condition| condition.code == Code::PUT_BACK_DUE)
+}
+
+fn deadline_failure(waiting: &WaitingOn, deadline_ms: u64) -> Failure {
+    if waiting.reason == Code::DATABASE_UNREACHABLE {
+        return database::deadline_failure(waiting, deadline_ms);
+    }
+    let message = format!(
+        "not finished within {} s; {}",
+        deadline_ms / 1000,
+        waiting.message
+    );
+    Failure::new(Code::NODE_DEADLINE, message)
+}
+
+/// Nodes that failed in a step that must succeed, and that should try again now.
+pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
+    if !step.kind.must_succeed_everywhere() {
+        return Vec::new();
+    }
+    step.open_nodes()
+        .filter(|(node, entry)| is_retry_due(round, node, entry))
+        .map(|(node, _)| node.clone())
+        .collect()
+}
+
+fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> bool {
+    let Some(grant) = entry.grant else {
+        return false;
+    };
+    entry
+        .dispatched_at
+        .is_some_and(|at| round.now.since(at) > RETRY_MS)
+        && round
+            .answer(node, grant)
+            .is_some_and(|answer| answer.failure.is_some())
+}
+
+/// Words the result of a step, such as "3/3 nodes run it".
+pub(crate) fn summarize(round: &PlanningRound<'_>, step: &Step) -> String {
+    let operation = round.operation;
+    let total = step.nodes.len();
+    let verified = step.verified_nodes().count();
+    let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(total, verb));
+    let result = match step.kind {
+        StepKind::Stage => format!("{have} the files"),
+        StepKind::Preflight => preflight::describe_checks(round, step),
+        StepKind::Enable => format!("{run} it"),
+        StepKind::Disable => format!("no longer {run} it"),
+        StepKind::Purge if matches!(operation.method, Method::Path { .. }) => {
+            format!("{have} forgotten it; its files are not kctl's and were left in place")
+        }
+        StepKind::Purge | StepKind::Unstage => format!("{have} no files left"),
+        StepKind::Restore => format!("{are} as before"),
+        StepKind::Detach | StepKind::Attach => String::new(),
+    };
+    format!("{verified}/{} {result}", plural::count(total, "node"))
+}

@@ -1,0 +1,161 @@
+//! Coordinates a *batch*: the operations that one command started for several plugins. They are
+//! each other's *siblings*.
+//!
+//! They wait for each other before the preflight and before each wave, so that a node starts one
+//! scratch Kong and reloads once for all of them. They take their last step together, and roll back
+//! together.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+use kctl_core::state::command::Command;
+use kctl_core::state::operation::{Operation, Phase, Step, StepKind};
+use kctl_core::state::{batch, entity_queue};
+use kctl_shared::codes::Code;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::spec::Failure;
+
+use super::round::PlanningRound;
+use super::runbook;
+use super::waiting::WaitingOn;
+
+/// Rolls the operation back if a sibling rolls back, even while the operation is waiting.
+pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Command> {
+    let operation = round.operation;
+    if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
+        return None;
+    }
+    let other = batch::rolled_back_sibling(round.state, operation)?;
+    let cause = other
+        .error
+        .as_ref()
+        .map(|error| format!(": {} {}", error.code, error.message))
+        .unwrap_or_default();
+    let message = format!(
+        "{} is changed by the same command and rolls back{cause}",
+        other.plugin
+    );
+    let error = Failure::new(Code::BATCH_WENT_BACK, message);
+    Some(round.reroute_command(
+        Phase::RollingBack,
+        Some(error),
+        runbook::abort(round.state, operation),
+    ))
+}
+
+/// Why an install waits before its last step although all its nodes are done. After that step it
+/// cannot roll back.
+pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    if Mutant::BatchInHalves.is_planted() {
+        return None;
+    }
+    let other = batch::find_unready_sibling(round.state, round.operation)?;
+    let message = format!(
+        "this operation finishes together with the one for {}, \
+         which is not ready yet (operation {})",
+        other.plugin, other.id
+    );
+    Some(waiting_on_batch(round.operation, message))
+}
+
+pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> WaitingOn {
+    WaitingOn {
+        node: None,
+        reason: Code::BATCH_BEHIND,
+        message,
+        since: operation.last_progress_at(),
+    }
+}
+
+/// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one
+/// that is furthest behind never waits, so one always moves unless it is paused.
+pub(crate) fn check_siblings_caught_up(
+    round: &PlanningRound<'_>,
+    step: &Step,
+) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let is_taken_together = counts_as_wave(operation, step) || step.kind == StepKind::Preflight;
+    let has_begun = step.nodes.values().any(|entry| entry.grant.is_some());
+    let may_wait = is_taken_together && operation.phase == Phase::Progressing;
+    if has_begun || !may_wait {
+        return None;
+    }
+
+    let own_position = Position::of(operation)?;
+    let lagging_sibling = batch::siblings(round.state, operation)
+        .filter(|other| can_wait_for(round, other))
+        .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
+    let message = format!(
+        "nodes reload once for this operation and the one for {}, \
+         which is still behind (operation {})",
+        lagging_sibling.plugin, lagging_sibling.id
+    );
+    Some(waiting_on_batch(operation, message))
+}
+
+/// Whether the sibling can catch up while this operation waits.
+fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
+    if !matches!(sibling.phase, Phase::Progressing | Phase::Paused) {
+        return false;
+    }
+    // Removals queue for the node that deletes configurations. While the control plane has a member
+    // of an older version, this queue goes by plugin name. The sibling may then be queued behind
+    // this operation, so that waiting for it would be a deadlock.
+    let is_queue_by_name = !entity_queue::is_ordered(round.state);
+    let may_deadlock = is_queue_by_name && is_queued_for_applier(round, sibling);
+    !may_deadlock
+}
+
+/// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That
+/// must wait like a wave, because a sibling's preflight may need the files.
+fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
+    step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
+}
+
+/// How far an operation has got, the earliest first.
+#[derive(PartialEq, PartialOrd)]
+enum Position {
+    /// It places the files, or deletes the configurations.
+    Preparing,
+    Preflight,
+    Wave(u32),
+}
+
+impl Position {
+    /// Returns `None` once no wave is left.
+    fn of(operation: &Operation) -> Option<Self> {
+        let current = operation.current_step()?;
+        let remaining_steps = &operation.steps[operation.cursor..];
+        if !remaining_steps
+            .iter()
+            .any(|step| counts_as_wave(operation, step))
+        {
+            return None;
+        }
+        Some(if counts_as_wave(operation, current) {
+            // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
+            Self::Wave(current.wave.max(1))
+        } else if current.kind == StepKind::Preflight {
+            Self::Preflight
+        } else {
+            Self::Preparing
+        })
+    }
+}
+
+/// Whether the operation may have to wait in line for its *applier*, the node that deletes its
+/// plugin's configurations. A node works on one such task at a time, and this one has a task of
+/// another operation too.
+fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
+    let Some(applier) = &operation.applier else {
+        return false;
+    };
+    let is_detaching = operation
+        .current_step()
+        .is_some_and(|step| step.kind == StepKind::Detach);
+    let mut other_appliers = round
+        .state
+        .live_operations()
+        .filter(|other| other.id != operation.id)
+        .filter_map(|other| other.applier.as_ref());
+    is_detaching && other_appliers.any(|other| other.node == applier.node)
+}

@@ -1,0 +1,61 @@
+//! Stops an operation at *clones*: two machines that run under one node id. The report of one says
+//! nothing about the other, so no barrier accepts it.
+//!
+//! Clones have copies of the same agent state. The leader finds one when a second process of a
+//! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
+//! because a new leader finds the clone again within seconds.
+
+use kctl_core::state::operation::Phase;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
+
+use super::round::PlanningRound;
+use super::waiting::WaitingOn;
+
+pub const CODE: Code = Code::NODE_ID_IN_USE;
+
+pub fn message(node: &NodeId) -> String {
+    format!("two agents run as node {node}, and kctl sees the Kong of only one")
+}
+
+/// The error that the second agent gets.
+pub fn fault(node: &NodeId) -> Fault {
+    Fault::new(CODE, message(node))
+}
+
+/// Returns the wait for the node, if it is cloned.
+pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {
+    if !round.fleet.is_cloned(node, round.now) {
+        return None;
+    }
+    let message = if round.fleet.refused.contains_key(node) {
+        format!(
+            "one of two copies of the agent of {node} has stopped; to go on with the other: \
+             kctl node approve {node}"
+        )
+    } else {
+        message(node)
+    };
+    Some(WaitingOn {
+        node: Some(node.clone()),
+        reason: CODE,
+        message,
+        since: round.operation.last_progress_at(),
+    })
+}
+
+/// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone
+/// may appear after its node was verified.
+pub(super) fn check_operation(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    let operation = round.operation;
+    if operation.phase == Phase::RollingBack {
+        return None;
+    }
+    round
+        .fleet
+        .clones
+        .keys()
+        .filter(|node| operation.is_in_any_step(node) && !operation.missed_nodes().contains(*node))
+        .find_map(|node| check_node(round, node))
+}

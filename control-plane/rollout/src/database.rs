@@ -1,0 +1,116 @@
+//! Makes an operation wait while Kong cannot reach its database.
+//!
+//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its *wave*, the
+//! nodes that change together, neither passes nor fails at first. It passes if the database comes
+//! back. A node fails if its outage outlasts the *node deadline* of the operation's policy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_core::state::operation::{Operation, Phase, Step, StepKind};
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+
+use super::fleet::{Fleet, Liveness};
+use super::round::{PlanningRound, WaveGate};
+use super::waiting::WaitingOn;
+
+/// Returns the wait for the node's database, if its agent reports an outage.
+pub(super) fn check_outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<WaitingOn> {
+    let report = fleet.reports.get(node)?;
+    let outage = report.status.database_outage()?;
+    // The last report of a silent agent may be out of date.
+    if fleet.liveness_of(Some(report), now) != Liveness::Live {
+        return None;
+    }
+    Some(WaitingOn {
+        node: Some(node.clone()),
+        reason: outage.code.clone(),
+        message: outage.message.clone(),
+        since: report.database_changed_at,
+    })
+}
+
+/// The failure of a wait for the database that has reached its deadline.
+pub(super) fn deadline_failure(outage: &WaitingOn, deadline_ms: u64) -> Failure {
+    let message = format!(
+        "the database was not back within the deadline of {} s: {}",
+        deadline_ms / 1000,
+        outage.message
+    );
+    Failure::new(Code::DATABASE_UNREACHABLE, message)
+}
+
+/// Keeps a wave from passing while a node that has loaded the release lacks its database. Such a
+/// node cannot show whether the release is healthy.
+pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+    if !must_show_health(round.operation, step) {
+        return WaveGate::Pass;
+    }
+
+    let deadline_ms = round.operation.policy.node_deadline_ms;
+    let mut outages = Vec::new();
+    let mut overdue_nodes = BTreeMap::new();
+    // A *verified* node has shown that its Kong loaded the release.
+    for (node, entry) in step.verified_nodes() {
+        let Some(outage) = check_outage(round.fleet, node, round.now) else {
+            continue;
+        };
+        // Count from the dispatch at the earliest, so that a retried node gets the whole deadline.
+        let waiting_since = outage.since.max(entry.dispatched_at.unwrap_or_default());
+        if round.now.since(waiting_since) > deadline_ms {
+            overdue_nodes.insert(node.clone(), deadline_failure(&outage, deadline_ms));
+        }
+        outages.push(outage);
+    }
+    if outages.is_empty() {
+        return WaveGate::Pass;
+    }
+
+    round.waiting.extend(outages);
+    if overdue_nodes.is_empty() {
+        WaveGate::Wait
+    } else {
+        WaveGate::Propose(round.fail_verified_nodes_command(overdue_nodes))
+    }
+}
+
+/// Whether anything depends on the health of the nodes in `step`, the operation's current one.
+fn must_show_health(operation: &Operation, step: &Step) -> bool {
+    let loads_release = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
+    // A person who promotes the wave has decided not to wait for it.
+    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
+    if !loads_release || is_promoted {
+        return false;
+    }
+    let has_next_step = operation.cursor + 1 < operation.steps.len();
+    let is_traffic_checked = operation.policy.is_watched();
+    has_next_step || is_traffic_checked
+}
+
+/// Merges the nodes' waits for the database into one, and puts it first in the list.
+pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
+    let outages: Vec<_> = waits
+        .extract_if(.., |wait| wait.reason == Code::DATABASE_UNREACHABLE)
+        .collect();
+    let Some(mut earliest) = outages.iter().min_by_key(|wait| wait.since).cloned() else {
+        return;
+    };
+    let nodes: BTreeSet<_> = outages
+        .iter()
+        .flat_map(|wait| &wait.node)
+        .map(NodeId::as_str)
+        .collect();
+    if nodes.len() > 1 {
+        // A wait names at most one node, so several go into its message.
+        earliest.node = None;
+        earliest.message = format!(
+            "{}: {}",
+            join_names(&Vec::from_iter(nodes)),
+            earliest.message
+        );
+    }
+    waits.insert(0, earliest);
+}

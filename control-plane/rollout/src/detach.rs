@@ -1,0 +1,227 @@
+//! Gets a plugin's configurations (*entities*) out of Kong during a removal, and keeps them out.
+//!
+//! One node, the *applier*, scans and deletes entities in the *detach* step. The module
+//! `assignment` chooses that node, and `step` plans that step.
+//!
+//! The applier goes on scanning in later steps. If an entity appears again, the removal starts
+//! over. Whenever its task changes, the applier gets a new *grant*, a log position that its reports
+//! quote. Scans under an older grant do not count.
+//!
+//! A `plan…` function returns the command to propose. `round.wait` and `round.wait_for` record a
+//! reason to wait instead, and return `None`.
+
+mod assignment;
+mod step;
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::command::Command;
+use kctl_core::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
+use kctl_shared::codes::Code;
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::plural;
+use kctl_shared::spec::{EntityReport, Failure, KongRole};
+use kctl_shared::time::Timestamp;
+
+use self::assignment::plan_applier;
+use super::data_planes::{self, LaggingPlane};
+use super::fleet::AgentReport;
+use super::round::PlanningRound;
+use super::runbook;
+use super::waiting::WaitingOn;
+
+pub(crate) use self::step::plan;
+
+/// How often the removal may start over for a re-created entity, before it stops and reports that.
+const MAX_RESTARTS: usize = 3;
+
+/// Keeps an applier assigned, and returns the operation to the detach step if an entity appears
+/// after it.
+///
+/// `appliers`: nodes that work on entities for any operation.
+pub(crate) fn plan_entity_work(
+    round: &mut PlanningRound<'_>,
+    step: &Step,
+    appliers: &mut BTreeSet<NodeId>,
+) -> Option<Command> {
+    let work = round.operation.entity_work()?;
+    if has_only_data_planes(round) {
+        return None;
+    }
+
+    if let Some(command) = plan_applier(round, appliers) {
+        return Some(command);
+    }
+
+    // Only an entity that is found after the detach step restarts the removal. After an abort, the
+    // applier's work is no longer `Detach`, and entities may exist.
+    if step.kind == StepKind::Detach || work != EntityWork::Detach {
+        return None;
+    }
+    plan_restart(round, step)
+}
+
+/// Starts the removal over if an entity has appeared again.
+fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let operation = round.operation;
+    let entity_count = match applier_report(round) {
+        Some((scan, _)) => scan.entities.len(),
+        // Without a scan, it is only known that there is at least one.
+        None if is_deadlocked_by_entity(round, step) => 1,
+        None => 0,
+    };
+    if entity_count == 0 {
+        return None;
+    }
+
+    let detach_steps = operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Detach)
+        .count();
+    let restarts = detach_steps.saturating_sub(1);
+    if restarts >= MAX_RESTARTS {
+        return round.wait(waiting_on_recreated_entities(round, entity_count));
+    }
+    let no_error = None;
+    Some(round.reroute_command(
+        Phase::Progressing,
+        no_error,
+        runbook::detach_again(round.state, operation),
+    ))
+}
+
+/// Whether a node refuses to drop the plugin because of an entity, while the applier is busy with
+/// another operation.
+///
+/// Waiting for a scan could deadlock. If one command started both operations, they share a reload.
+/// The entity blocks that reload, so the other operation would never free the applier.
+fn is_deadlocked_by_entity(round: &PlanningRound<'_>, step: &Step) -> bool {
+    if find_operation_ahead(round).is_none() {
+        return false;
+    }
+    let plugin = &round.operation.plugin;
+    step.nodes
+        .iter()
+        .filter_map(|(node, entry)| round.fleet.answer(node, plugin, entry.grant?))
+        .filter_map(|status| status.waiting.as_ref())
+        .any(|obstacle| is_caused_by_entity_of(plugin, obstacle))
+}
+
+/// Whether a node waits because Kong has an entity of `plugin`, which would no longer be enabled.
+fn is_caused_by_entity_of(plugin: &PluginName, obstacle: &Failure) -> bool {
+    let Some(facts) = &obstacle.facts else {
+        return false;
+    };
+    obstacle.code == Code::IN_USE_NOT_ENABLED && facts.plugins.contains(&plugin.to_string())
+}
+
+/// The other operation that this one's applier works for.
+fn find_operation_ahead<'a>(round: &PlanningRound<'a>) -> Option<&'a Operation> {
+    let applier = round.operation.applier.as_ref()?;
+    let task = round.current_report(&applier.node)?.status.task.as_ref()?;
+    round
+        .state
+        .live_operations()
+        .find(|other| other.id == task.operation && other.id != round.operation.id)
+}
+
+/// Checks that a scan has found no entity since the last node dropped the plugin. Returns `None` if
+/// so, and otherwise the reason to wait. The applier got a new grant when that node dropped the
+/// plugin, so any scan under its current grant is late enough.
+pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
+    let scan = applier_report(round).map(|(scan, _)| scan);
+    let is_scan_clean = scan.is_some_and(|scan| scan.entities.is_empty() && scan.waiting.is_none());
+    if is_scan_clean || has_only_data_planes(round) {
+        return None;
+    }
+
+    let (reason, message) = match scan.and_then(|scan| scan.waiting.as_ref()) {
+        Some(outage) if outage.code == Code::DATABASE_UNREACHABLE => {
+            (outage.code.clone(), outage.message.clone())
+        }
+        _ => (
+            Code::SCANNING,
+            "one more scan for plugin configurations is needed".to_owned(),
+        ),
+    };
+    let node = round
+        .operation
+        .applier
+        .as_ref()
+        .map(|applier| applier.node.clone());
+    Some(WaitingOn {
+        node,
+        reason,
+        message,
+        since,
+    })
+}
+
+/// Whether the group has only data planes without an Admin API, so that no node can scan entities.
+///
+/// Their Kong control plane had lost the plugin before this removal could begin. Either it is in
+/// another group, or a person has confirmed this with `--configs-gone`.
+fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
+    // Ignore the ephemeral nodes that have stopped reporting: operations go on without them.
+    let nodes = round.state.nodes_of(&round.operation.group);
+    let mut nodes = nodes
+        .filter(|(_, node)| node.silent_since().is_none())
+        .peekable();
+    let has_nodes = nodes.peek().is_some();
+    has_nodes && nodes.all(|(id, node)| !node.facts.has_admin_api && is_data_plane(round, id))
+}
+
+fn is_data_plane(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+    match round.fleet.status(node) {
+        Some(status) => status.kong.role == KongRole::DataPlane,
+        // Until the node reports, go by `--configs-gone`, which is only for data planes.
+        None => round.operation.policy.configs_gone,
+    }
+}
+
+/// The applier's scan under its current grant, and the whole report that contains it.
+///
+/// The operation id is compared too, because the node may work for two operations that have the
+/// same grant.
+pub(crate) fn applier_report<'a>(
+    round: &PlanningRound<'a>,
+) -> Option<(&'a EntityReport, &'a AgentReport)> {
+    let applier = round.operation.applier.as_ref()?;
+    let report = round.current_report(&applier.node)?;
+    let scan = report.status.task.as_ref()?;
+    let is_current = scan.grant == applier.grant && scan.operation == round.operation.id;
+    let has_result = scan.scans > 0 || scan.waiting.is_some();
+    (is_current && has_result).then_some((scan, report))
+}
+
+fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
+    let message = format!(
+        "{} of {} {} created again and again; stop the tool or person that creates them, \
+         then delete them",
+        plural::count(count, "configuration"),
+        round.operation.plugin,
+        plural::verb(count, "were")
+    );
+    WaitingOn {
+        node: None,
+        reason: Code::ENTITY_RECREATED,
+        message,
+        since: round.step_started_at(),
+    }
+}
+
+/// Records a wait for a data plane that still runs an older configuration.
+pub(super) fn wait_for_plane(
+    round: &mut PlanningRound<'_>,
+    late: LaggingPlane<'_>,
+) -> Option<Command> {
+    let node = late.node.cloned();
+    let since = round.step_started_at();
+    round.wait(WaitingOn {
+        node,
+        reason: data_planes::BEHIND,
+        message: late.message,
+        since,
+    })
+}

@@ -1,0 +1,285 @@
+//! Plans the *detach* step of a removal, which deletes the plugin's configurations (*entities*).
+//!
+//! 1. One node, the *applier*, scans Kong and saves the entities that it finds.
+//! 2. The leader *records* their ids in the log, which allows the applier to delete them.
+//! 3. The step passes its *barrier* after two complete scans that find nothing, once Kong's workers
+//!    have had time to notice.
+//!
+//! `--step` pauses the operation before the barrier, because a barrier that was passed days ago
+//! proves nothing.
+//!
+//! `round.wait` and `round.wait_for` record a reason to wait, and return no command.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::command::Command;
+use kctl_core::state::operation::Operation;
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural;
+use kctl_shared::spec::{EntityReport, Failure};
+use kctl_shared::time::Timestamp;
+
+use super::{
+    applier_report, find_operation_ahead, has_only_data_planes, wait_for_plane,
+    waiting_on_recreated_entities,
+};
+use crate::data_planes::{self, WaitUntil};
+use crate::fleet::AgentReport;
+use crate::round::PlanningRound;
+use crate::waiting::WaitingOn;
+use crate::{propagation, traffic};
+
+/// Complete scans in sequence that must find nothing.
+const EMPTY_SCANS: u64 = 2;
+/// Another tool may keep re-creating the entities. After so many further recordings, kctl waits.
+const MAX_RERECORDED: u32 = 9;
+
+/// The detach step: records the entities that a scan found, has them deleted, and ends once scans
+/// find none.
+pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
+    let operation = round.operation;
+
+    // A group of data planes has no entities to delete, and no Admin API for an applier.
+    if has_only_data_planes(round) {
+        return Some(end_step_command(
+            round,
+            explain_skipped_scan(operation).into(),
+        ));
+    }
+
+    // An earlier part of the round assigns the applier. Without one, there is nothing to plan.
+    let applier = operation.applier.as_ref()?.node.clone();
+    // Wait for a scan for the applier's current task. An older scan may have missed entities.
+    let Some((scan, agent_report)) = applier_report(round) else {
+        return wait_for_scan(round, &applier);
+    };
+    if let Some(obstacle) = &scan.waiting {
+        return wait_for_obstacle(round, &applier, obstacle);
+    }
+
+    // The applier's scan covers only its own Kong.
+    // Data planes and other nodes' declarative files may still have the plugin.
+    if let Some(late) = data_planes::find_lagging(
+        round.state,
+        round.fleet,
+        round.now,
+        &scan.late,
+        WaitUntil::Gone,
+    ) {
+        return wait_for_plane(round, late);
+    }
+    let declaring_nodes = find_other_declaring_nodes(round, &applier);
+    if !declaring_nodes.is_empty() {
+        for node in declaring_nodes {
+            let message = describe_declaration(round, node);
+            round.wait_for(node, Code::DECLARED_IN_FILE, message);
+        }
+        return None;
+    }
+
+    plan_deletion(round, &applier, scan, agent_report)
+}
+
+/// Records the entities of the scan, and waits until the applier has deleted them.
+fn plan_deletion(
+    round: &mut PlanningRound<'_>,
+    applier: &NodeId,
+    scan: &EntityReport,
+    agent_report: &AgentReport,
+) -> Option<Command> {
+    let unrecorded = find_unrecorded_entities(round.operation, scan);
+    if !unrecorded.is_empty() {
+        return plan_recording(round, applier, scan, unrecorded);
+    }
+
+    // All entities found are recorded. Wait until consecutive scans find none.
+    match agent_report.empty_since {
+        Some(empty_since) if scan.empty_in_a_row >= EMPTY_SCANS => {
+            plan_detach_barrier(round, empty_since)
+        }
+        _ => {
+            let configurations = plural::count(scan.entities.len(), "plugin configuration");
+            let message = format!("{applier} is deleting {configurations}");
+            round.wait_for(applier, Code::IN_PROGRESS, message)
+        }
+    }
+}
+
+fn explain_skipped_scan(operation: &Operation) -> &'static str {
+    if operation.policy.configs_gone {
+        "not checked: a person confirmed that the control plane has no configurations of the plugin"
+    } else {
+        "these data planes take their configuration from another group, \
+         which no longer has the plugin"
+    }
+}
+
+fn wait_for_scan(round: &mut PlanningRound<'_>, applier: &NodeId) -> Option<Command> {
+    let message = match find_operation_ahead(round) {
+        Some(Operation { id, plugin, .. }) => {
+            format!("{applier} first works for {plugin}: kctl operation status {id}")
+        }
+        None => format!("{applier} is scanning Kong's plugin configurations"),
+    };
+    round.wait_for(applier, Code::IN_PROGRESS, message)
+}
+
+fn wait_for_obstacle(
+    round: &mut PlanningRound<'_>,
+    applier: &NodeId,
+    obstacle: &Failure,
+) -> Option<Command> {
+    // kctl deletes its own entries from a declarative file, unless the node is on hold.
+    let is_in_managed_file = obstacle.code == Code::DECLARED_IN_FILE
+        && round.state.has_configs_in_files(&round.operation.group);
+    if is_in_managed_file && round.state.is_held(applier) {
+        let message = format!("node {applier} is held; to continue: kctl node unhold {applier}");
+        return round.wait_for(applier, Code::NODE_HELD, message);
+    }
+    round.wait_for(applier, obstacle.code.clone(), obstacle.message.clone())
+}
+
+/// Finds the nodes besides the applier whose declarative configuration still has the plugin. Only
+/// *staying* nodes count: those that are neither leaving, nor ephemeral and silent.
+fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -> Vec<&'a NodeId> {
+    let plugin = round.operation.plugin.as_str();
+    round
+        .state
+        .staying_nodes_of(&round.operation.group)
+        // Skip nodes with a database. For the others, only the report tells where their
+        // configuration comes from.
+        .filter(|(node, record)| record.facts.datastore.is_empty() && *node != applier)
+        .map(|(node, _)| node)
+        .filter(|node| {
+            let kong = round.current_report(node).map(|report| &report.status.kong);
+            kong.is_some_and(|kong| {
+                kong.config_home().is_declarative() && kong.in_use.contains(plugin)
+            })
+        })
+        .collect()
+}
+
+fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
+    let plugin = round.operation.plugin.as_str();
+    let usual_advice = if round.state.has_configs_in_files(&round.operation.group) {
+        "kctl deletes its own entries there, and waits for you to remove any other"
+    } else {
+        "remove it there; kctl then continues"
+    };
+    // If the configuration is posted from Kubernetes, the agent names the objects to delete there.
+    let advice = round
+        .current_report(node)
+        .and_then(|report| report.status.kong.posted.as_ref()?.advice.get(plugin))
+        .map_or(usual_advice, String::as_str);
+    format!("the declarative configuration of {node} still has {plugin}: {advice}")
+}
+
+/// Finds the scanned entities that the log lacks, as a map from id to a place such as
+/// `route route=R`.
+fn find_unrecorded_entities(
+    operation: &Operation,
+    scan: &EntityReport,
+) -> BTreeMap<String, String> {
+    scan.entities
+        .iter()
+        .filter(|entity| !operation.entities.contains_key(&entity.id))
+        .map(|entity| {
+            let place = format!("{} {}", entity.scope, entity.target);
+            (entity.id.clone(), place.trim().to_owned())
+        })
+        .collect()
+}
+
+/// Records entities once the applier has saved them. It deletes only recorded ones, so a rollback
+/// always has their copies.
+fn plan_recording(
+    round: &mut PlanningRound<'_>,
+    applier: &NodeId,
+    scan: &EntityReport,
+    unrecorded: BTreeMap<String, String>,
+) -> Option<Command> {
+    let operation = round.operation;
+    if operation.rerecorded >= MAX_RERECORDED {
+        return round.wait(waiting_on_recreated_entities(round, unrecorded.len()));
+    }
+    let Some(saved) = scan.saved else {
+        let found = plural::count(unrecorded.len(), "plugin configuration");
+        let message = format!("{applier} is saving {found} before it deletes any");
+        return round.wait_for(applier, Code::IN_PROGRESS, message);
+    };
+    Some(Command::RecordEntities {
+        operation: operation.id.clone(),
+        step: operation.cursor,
+        entities: unrecorded,
+        saved: Some(saved),
+    })
+}
+
+/// Passes the detach barrier, or pauses before it. Scans have found no entity since `empty_since`.
+fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
+    let operation = round.operation;
+
+    // The next step reloads Kong. Its new workers must not find the entities in a read replica.
+    if let Some(waiting) = check_read_replicas(round, empty_since) {
+        return round.wait(waiting);
+    }
+
+    // Watch how the traffic fares without the configurations.
+    if let Some(waiting) = traffic::removal::check_watch_after_detach(round, empty_since) {
+        return round.wait(waiting);
+    }
+
+    // Ask for approval last, so that the operation pauses only when detaching is complete.
+    if let Some(cause) = operation.required_approval(operation.cursor) {
+        // A pause postpones that reload, so the running workers must notice the deletion too.
+        if !operation.entities.is_empty()
+            && let Some(waiting) = propagation::check_group_propagation(round, empty_since)
+        {
+            return round.wait(waiting);
+        }
+        let failed_node = None;
+        return Some(round.pause_command(cause, failed_node));
+    }
+    Some(end_step_command(round, summarize_deletion(round)))
+}
+
+fn summarize_deletion(round: &PlanningRound<'_>) -> String {
+    let operation = round.operation;
+    // Entries of declarative files are not recorded, so their number is unknown here.
+    let deleted = match operation.entities.len() {
+        0 if round.state.has_configs_in_files(&operation.group) => {
+            "taken out of the declarative files".to_owned()
+        }
+        count => format!("{count} deleted"),
+    };
+    format!("{deleted}, 0 references left (checked twice)")
+}
+
+/// The command that ends the detach step.
+fn end_step_command(round: &PlanningRound<'_>, summary: String) -> Command {
+    let traffic_summary = None;
+    let required_scan = None;
+    round.advance_command(summary, traffic_summary, required_scan)
+}
+
+/// Returns the wait while workers may still load deleted entities from a read replica of Kong's
+/// database. Each node reports its replica's longest lag as `propagation_ms`, or 0 if it has none.
+fn check_read_replicas(round: &PlanningRound<'_>, empty_since: Timestamp) -> Option<WaitingOn> {
+    let nodes = round.state.nodes_of(&round.operation.group);
+    let lags_ms = nodes.map(|(_, record)| record.facts.propagation_ms);
+    let lag_ms = lags_ms.max().unwrap_or(0);
+    let has_deleted_nothing = round.operation.entities.is_empty();
+    if has_deleted_nothing || round.now.since(empty_since) >= lag_ms {
+        return None;
+    }
+    let seconds = lag_ms.div_ceil(1000);
+    let message =
+        format!("up to {seconds} s until no worker uses the deleted configurations any more");
+    Some(WaitingOn {
+        node: None,
+        reason: Code::PROPAGATION,
+        message,
+        since: empty_since,
+    })
+}

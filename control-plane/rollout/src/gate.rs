@@ -1,0 +1,289 @@
+//! Decides whether an operation may go on after a *wave*, a batch of nodes that change together.
+//!
+//! Once every node of the wave has a verdict, [`evaluate`] checks that
+//!
+//! 1. the verified nodes are still healthy, and still run what they proved,
+//! 2. the *bake* is over, the time for which the policy wants them to stay healthy, and
+//! 3. a person has approved the wave, if the policy asks for that.
+//!
+//! A person who *promotes* the wave skips all three.
+//!
+//! A verified node with a problem normally has the policy's *node deadline* to recover. A bake
+//! demands unbroken health, so with one, a problem of Kong or the plugin fails the node sooner.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::operation::{
+    NodeStep, Operation, OperationPause, PauseCause, Step, StepKind,
+};
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{Failure, KongState};
+use kctl_shared::time::Timestamp;
+
+use super::fleet::Liveness;
+use super::proof::RequiredProof;
+use super::round::{PlanningRound, WaveGate};
+use super::waiting::{self, WaitingOn};
+
+/// How long a Kong may be unready during a bake, for example to reload for another plugin.
+const MAX_UNREADY_IN_BAKE_MS: u64 = 10_000;
+
+/// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. A wave
+/// that a user has promoted may always pass. Adds the reasons for waiting to `round.waiting`.
+pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+    let operation = round.operation;
+    let cursor = operation.cursor;
+    if !step.kind.runs_in_waves() || operation.interventions.promoted == Some(cursor) {
+        return WaveGate::Pass;
+    }
+
+    if needs_health_check(operation, step) {
+        let WaveHealth {
+            failures,
+            mut waits,
+        } = assess_wave(round, step);
+        // A removal must succeed on every node, so it waits instead of failing one.
+        if !failures.is_empty() && step.kind == StepKind::Enable {
+            let fail_nodes = round.fail_verified_nodes_command(failures);
+            return WaveGate::Propose(fail_nodes);
+        }
+        waits.extend(check_bake(round, step));
+        if !waits.is_empty() {
+            round.waiting.extend(waits);
+            return WaveGate::Wait;
+        }
+    }
+
+    // Ask for approval last, so that a person promotes only a wave that has passed the checks
+    // above.
+    if let Some(cause) = operation.required_approval(cursor) {
+        let failed_node = None;
+        return WaveGate::Propose(round.pause_command(cause, failed_node));
+    }
+    WaveGate::Pass
+}
+
+fn needs_health_check(operation: &Operation, wave: &Step) -> bool {
+    // The check and the bake only hold back the next step, so the last step has neither.
+    let has_next_step = operation.cursor + 1 < operation.steps.len();
+    if !has_next_step {
+        return false;
+    }
+    // A wave that loads no release is checked only if the policy asks for a bake.
+    wave.kind == StepKind::Enable || operation.policy.bake_ms > 0
+}
+
+/// Returns the wait for the end of the *bake*, the time for which a wave has to stay healthy.
+fn check_bake(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let until = operation.baking_until(operation.cursor)?;
+    if round.now >= until {
+        return None;
+    }
+    let message = format!(
+        "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
+        wave.wave, operation.id
+    );
+    Some(WaitingOn {
+        node: None,
+        reason: Code::BAKING,
+        message,
+        since: wave.last_verdict_at().unwrap_or(round.now),
+    })
+}
+
+#[derive(Default)]
+struct WaveHealth {
+    /// One for each node with a problem.
+    waits: Vec<WaitingOn>,
+    /// The nodes whose problem has lasted too long.
+    failures: BTreeMap<NodeId, Failure>,
+}
+
+/// What is wrong with a node that was verified.
+struct Problem {
+    code: Code,
+    message: String,
+    since: Timestamp,
+    /// It has lasted long enough to fail the node.
+    is_fatal: bool,
+}
+
+/// Checks that the verified nodes of the wave are still healthy. Skips nodes that are leaving the
+/// cluster or have probably gone.
+fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
+    let mut health = WaveHealth::default();
+    let proof = RequiredProof::of(round, wave);
+    for (node, entry) in wave
+        .verified_nodes()
+        .filter(|(node, _)| round.state.is_staying(node))
+    {
+        // The order matters: only a live agent's report is up to date, and only a healthy Kong
+        // shows its plugins.
+        let problem = find_agent_problem(round, node)
+            .or_else(|| find_kong_problem(round, node))
+            .or_else(|| find_plugin_problem(round, &proof, node, entry));
+        let Some(problem) = problem else {
+            continue;
+        };
+        if problem.is_fatal {
+            let failure = Failure::new(problem.code.clone(), problem.message.clone());
+            health.failures.insert(node.clone(), failure);
+        }
+        health.waits.push(WaitingOn {
+            node: Some(node.clone()),
+            reason: problem.code,
+            message: problem.message,
+            since: problem.since,
+        });
+    }
+    health
+}
+
+fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
+    let PlanningRound { fleet, now, .. } = *round;
+    if fleet.liveness(node, now) == Liveness::Live {
+        return None;
+    }
+    let last_seen = fleet.last_seen(node);
+    let silent_ms = now.since(last_seen);
+    Some(Problem {
+        code: Code::AGENT_UNREACHABLE,
+        message: format!(
+            "the agent of {node} has not reported for {} s",
+            silent_ms / 1000
+        ),
+        since: last_seen,
+        // A new leader first gives the agents a grace period to report to it.
+        is_fatal: fleet.is_grace_over(now) && silent_ms > round.operation.policy.node_deadline_ms,
+    })
+}
+
+fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
+    let report = round.fleet.reports.get(node)?;
+    let since = report.unhealthy_since?;
+    let (code, message) = if report.status.kong.state == KongState::Running {
+        (
+            Code::NOT_READY,
+            format!("Kong on {node} was verified, but now reports that it is not ready"),
+        )
+    } else {
+        (
+            Code::KONG_DOWN,
+            format!("Kong on {node} was verified, but no longer runs"),
+        )
+    };
+
+    let policy = &round.operation.policy;
+    let limit_ms = if policy.bake_ms > 0 {
+        MAX_UNREADY_IN_BAKE_MS
+    } else {
+        policy.node_deadline_ms
+    };
+    Some(Problem {
+        code,
+        message,
+        since,
+        is_fatal: round.now.since(since) > limit_ms,
+    })
+}
+
+/// Checks that the node's latest report still shows what it was verified with.
+fn find_plugin_problem(
+    round: &PlanningRound<'_>,
+    proof: &RequiredProof<'_>,
+    node: &NodeId,
+    entry: &NodeStep,
+) -> Option<Problem> {
+    let PlanningRound { fleet, now, .. } = *round;
+    let policy = &round.operation.policy;
+    let verified_at = entry.finished_at.unwrap_or(now);
+
+    // Take the plugin's status only from a report that quotes the grant, the leader's permission to
+    // act in this wave.
+    let answer = entry
+        .grant
+        .and_then(|grant| fleet.answer(node, &round.operation.plugin, grant));
+    let Some(answer) = answer else {
+        let waited_ms = now.since(verified_at.max(fleet.leader_since));
+        return Some(Problem {
+            code: Code::NODE_NOT_REPORTED,
+            message: format!("{node} was verified, but has not reported its plugins since"),
+            since: verified_at,
+            is_fatal: fleet.is_grace_over(now) && waited_ms > policy.node_deadline_ms,
+        });
+    };
+    if proof.is_given(node, answer) {
+        return None;
+    }
+
+    let cause = answer
+        .failure
+        .as_ref()
+        .map(|failure| format!(": {}", failure.message))
+        .unwrap_or_default();
+    Some(Problem {
+        code: Code::PROOF_LOST,
+        message: format!("{node} is no longer in the state that was verified{cause}"),
+        since: verified_at,
+        // With a bake, the node fails at once. Otherwise it has until its deadline to recover.
+        is_fatal: policy.bake_ms > 0 || now.since(verified_at) > policy.node_deadline_ms,
+    })
+}
+
+/// What a paused operation waits for, and what can be done.
+pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> WaitingOn {
+    let id = &operation.id;
+    let (reason, message) = match &pause.cause {
+        PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(operation, 1)),
+        PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(operation, *wave)),
+        PauseCause::Person { reason } => {
+            let why = waiting::format_reason(reason);
+            (
+                Code::PAUSED,
+                format!("paused by a person{why}; to continue: kctl operation resume {id}"),
+            )
+        }
+        PauseCause::Step(kind) => (
+            Code::STEP_DONE,
+            format!(
+                "the removal stops after {kind}, as requested; to continue: \
+                 kctl operation resume {id}; to undo it: kctl operation abort {id}"
+            ),
+        ),
+        PauseCause::Failure(failure) => (
+            Code::FAILURE_PAUSED,
+            format!(
+                "paused because of {} {}; fix the cause, \
+                 then kctl operation retry {id} --failed-only; to give up: \
+                 kctl operation abort {id}",
+                failure.code, failure.message
+            ),
+        ),
+    };
+    WaitingOn {
+        node: None,
+        reason,
+        message,
+        since: pause.since,
+    }
+}
+
+fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
+    // Ephemeral nodes may leave while the operation is paused. `churn` is its record of them.
+    let has_ephemeral_nodes = operation.churn.is_some();
+    let have_nodes_gone = has_ephemeral_nodes
+        && operation
+            .current_step()
+            .is_some_and(|step| !step.has_verified_nodes());
+    let next = if have_nodes_gone {
+        format!("the nodes of wave {wave} have gone; to start it again on others")
+    } else if wave == 1 {
+        "the first wave is done; to continue".to_owned()
+    } else {
+        format!("wave {wave} is done; to continue")
+    };
+    let id = &operation.id;
+    format!("{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}")
+}

@@ -1,0 +1,126 @@
+//! Decides when a node may run `kong migrations finish` for its plugins.
+//!
+//! That second part of a migration deletes what former releases still read. So the leader requests
+//! it (`FinishMigrations`) only when no node of the same database may run another release.
+
+use kctl_core::state::model::{ClusterState, Node};
+use kctl_core::state::operation::{Operation, StepKind};
+use kctl_shared::digest::Digest;
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::spec::NodeStatus;
+use kctl_shared::time::Timestamp;
+
+use super::fleet::{Fleet, Liveness, current_report};
+
+/// Whether `node` may finish its migrations: every node of its group and of its database has
+/// reported that it runs no other release of the plugins with migrations, and no operation is about
+/// to change that.
+pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> bool {
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
+    let Some(status) = fleet.status(node) else {
+        return false;
+    };
+
+    let loaded = status
+        .plugins
+        .iter()
+        .filter_map(|(name, plugin)| Some((name, plugin.loaded.as_ref()?.digest)));
+    let releases_with_migrations: Vec<_> = loaded
+        .filter(|(_, digest)| has_migrations(state, digest))
+        .collect();
+
+    let changing_groups: Vec<_> = state
+        .live_operations()
+        .filter(|operation| can_bring_older_release(operation))
+        .map(|operation| &operation.group)
+        .collect();
+
+    for (id, other) in &state.nodes {
+        if !is_on_same_database(record, other) {
+            continue;
+        }
+        if changing_groups.contains(&&other.group) {
+            return false;
+        }
+        for (plugin, digest) in &releases_with_migrations {
+            if may_run_other_release(state, fleet, now, id, other, plugin, digest) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet
+/// does not count: it may need these migrations finished before its own can run.
+fn can_bring_older_release(operation: &Operation) -> bool {
+    // `--dry-run --rehearse` only tests a release, and changes no node.
+    if operation.policy.rehearsal_only {
+        return false;
+    }
+    operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
+}
+
+/// A group has one database. Across groups, `datastore` identifies it, and is empty without one.
+fn is_on_same_database(node: &Node, other: &Node) -> bool {
+    let datastore = &node.facts.datastore;
+    other.group == node.group || (!datastore.is_empty() && other.facts.datastore == *datastore)
+}
+
+/// Whether the node runs another release of `plugin` than `digest`, or is about to. Only a live
+/// agent can rule that out.
+fn may_run_other_release(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    node: &NodeId,
+    record: &Node,
+    plugin: &PluginName,
+    digest: &Digest,
+) -> bool {
+    let Some(report) = current_report(Some(record), fleet.reports.get(node)) else {
+        return true;
+    };
+    if fleet.liveness(node, now) != Liveness::Live {
+        return true;
+    }
+    let wanted = state
+        .plugin(&record.group, plugin)
+        .filter(|installed| installed.target.includes(node))
+        .and_then(|installed| installed.release);
+    let wants_other_release = wanted.is_some_and(|wanted| wanted != *digest);
+    wants_other_release || !is_running_only(&report.status, plugin, wanted, digest)
+}
+
+/// Whether the release has migrations. A release that the catalogue has forgotten may have some.
+fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
+    state.releases.get(digest).is_none_or(|release| {
+        release
+            .files
+            .iter()
+            .any(|file| file.path.contains("migrations"))
+    })
+}
+
+/// Whether the node has loaded exactly `wanted`, and can run no other release than `digest` in old
+/// workers or from a copy that others installed. `wanted` is `digest`, or `None` if the node should
+/// not have the plugin.
+fn is_running_only(
+    status: &NodeStatus,
+    plugin: &PluginName,
+    wanted: Option<Digest>,
+    digest: &Digest,
+) -> bool {
+    let loaded = status
+        .plugins
+        .get(plugin)
+        .and_then(|status| status.loaded.as_ref())
+        .map(|release| release.digest);
+    let has_other_unmanaged_release = status
+        .found
+        .iter()
+        .any(|found| found.plugin == *plugin && found.digest != Some(*digest));
+    loaded == wanted && !has_other_unmanaged_release && status.kong.old_workers == 0
+}

@@ -1,0 +1,224 @@
+//! Assigns the rehearsal of an upgrade to a node, and keeps the preflight step open for its report.
+//!
+//! A *rehearsal* sends the same requests through the former and the new release, in temporary
+//! (*scratch*) Kongs. It is part of the *preflight*, the step that tests a release before any node
+//! loads it. A *dry run* is an operation that only rehearses. The operations of one command form a
+//! *batch*, and are *siblings*. With a *hold*, a user stops all changes of a node or a group.
+//!
+//! If the node drops out, another one takes over. If none can, the upgrade goes on, and its report
+//! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
+//! drops out afterwards.
+
+mod choice;
+
+use kctl_core::state::batch::siblings;
+use kctl_core::state::command::Command;
+use kctl_core::state::operation::{
+    Intervention, OnFailure, Operation, Rehearsal, Rehearser, RequestKey, Step, StepKind,
+    TrafficCheck, Verdict,
+};
+use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
+use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::rehearsal_text::describe_failure;
+use kctl_shared::spec::Failure;
+
+use super::fleet::Liveness;
+use super::on_failure::pause_or_roll_back;
+use super::round::{PlanningRound, WaveGate};
+use super::{batch, limits, runbook};
+
+pub use self::choice::{Obstacle, choose_node, runs_former_release};
+
+/// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
+const UNCOUNTED_CONFIGS: u32 = 0;
+
+/// Gives the rehearsal to a node, if it needs one and the best one is free.
+pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    if !rehearsal_in(round, step)?.needs_node(step) {
+        return None;
+    }
+    // These checks return a reason to wait, if there is one.
+    let reason_to_wait = batch::check_siblings_caught_up(round, step)
+        .or_else(|| limits::check_group_open(round, step.kind));
+    if reason_to_wait.is_some() || find_unheard_node(round, step).is_some() {
+        return None;
+    }
+    let node = choose_in_step(round, step).ok()?;
+    let is_free = step.acting_nodes().all(|acting| acting != node);
+    is_free.then(|| Command::AssignRehearsal {
+        operation: round.operation.id.clone(),
+        step: round.operation.cursor,
+        node: node.clone(),
+    })
+}
+
+pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let Rehearsal::Running(rehearser) = rehearsal_in(round, step)? else {
+        return None;
+    };
+    let answer = round.answer(&rehearser.node, rehearser.grant)?;
+    let report = answer.rehearsal.as_deref()?.clone();
+    Some(conclude_command(round, Some(rehearser), report))
+}
+
+/// Rolls back if the rehearsal has failed, or if a dry run has lost its only node.
+///
+/// Usually a failed rehearsal fails its node, which stops the operation before this rule runs. This
+/// rule covers a node that has been skipped or has left since.
+pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let operation = round.operation;
+    // `Unstage` only deletes the files afterwards, so it may have no nodes.
+    let has_lost_only_node =
+        operation.policy.rehearsal_only && step.kind != StepKind::Unstage && step.nodes.is_empty();
+    let failure = if has_lost_only_node {
+        Failure::new(
+            Code::NO_NODES,
+            "the node of the rehearsal has left; repeat the command",
+        )
+    } else {
+        let report = rehearsal_in(round, step)?.report()?;
+        describe_failure(&operation.plugin, report)?
+    };
+    // The rollback waits until every node of the step has its verdict.
+    if step.has_open_nodes() {
+        return None;
+    }
+    let failed_node = None;
+    Some(pause_or_roll_back(
+        round,
+        OnFailure::Rollback,
+        failure,
+        failed_node,
+    ))
+}
+
+/// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.
+pub(super) fn plan_abort_of_held_dry_run(
+    round: &PlanningRound<'_>,
+    step: &Step,
+) -> Option<Command> {
+    let operation = round.operation;
+    if !operation.policy.rehearsal_only {
+        return None;
+    }
+    let reason = if round.state.is_group_held(&operation.group) {
+        format!("group {} is held", operation.group)
+    } else {
+        let node = step.nodes.keys().find(|node| round.state.is_held(node))?;
+        format!("node {node} is held")
+    };
+    Some(Command::Intervene {
+        operation: operation.id.clone(),
+        request: RequestKey {
+            id: format!("{}/held", operation.id),
+            body: String::new(),
+        },
+        reason,
+        what: Intervention::Abort {
+            from: operation.cursor,
+            steps: runbook::rollback(operation),
+        },
+    })
+}
+
+/// The reason that users see if an operation [`began_before_members_could_rehearse`].
+pub const OLDER_MEMBER: &str = "a member ran an older kctl";
+
+/// Whether the upgrade has no rehearsal only because a member of the control plane was too old.
+/// The state does not record that, so this infers it: a rehearsal was expected, but none is stored.
+pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
+    let replaces_release = operation
+        .previous
+        .is_some_and(|previous| previous != operation.release);
+    let is_undo = operation.undo_to.is_some();
+    let is_expected =
+        replaces_release && !is_undo && operation.policy.traffic == TrafficCheck::Enforce;
+    is_expected && operation.rehearsal.is_none()
+}
+
+/// Notes a missing rehearsal in the `summary` of the preflight, which older members store too.
+pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String) -> String {
+    if step.kind == StepKind::Preflight && began_before_members_could_rehearse(operation) {
+        format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
+    } else {
+        summary
+    }
+}
+
+/// Keeps the step from ending until there is a report. All nodes have their verdicts by now.
+pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+    let Some(rehearsal) = rehearsal_in(round, step) else {
+        return WaveGate::Pass;
+    };
+    if rehearsal.report().is_some() {
+        return WaveGate::Pass;
+    }
+    let has_rehearser = !rehearsal.needs_node(step);
+    if has_rehearser {
+        // That node has finished its preflight like all others, so no report will come any more.
+        let report =
+            RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, "the node's agent sent no report");
+        return WaveGate::Propose(conclude_command(round, rehearsal.rehearser(), report));
+    }
+    if let Some(node) = find_unheard_node(round, step) {
+        let message = format!("{node} has not reported to the new leader yet");
+        round.wait_for(node, Code::IN_PROGRESS, message);
+        return WaveGate::Wait;
+    }
+    if let Some(hold) = limits::check_group_open(round, step.kind) {
+        round.wait(hold);
+        return WaveGate::Wait;
+    }
+    match choose_in_step(round, step) {
+        // `plan_assignment` gives the rehearsal to that node, once the rest of the batch is ready.
+        Ok(_) => WaveGate::Wait,
+        Err(obstacle) => {
+            let report = RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, obstacle.reason());
+            WaveGate::Propose(conclude_command(round, None, report))
+        }
+    }
+}
+
+/// The operation's rehearsal, if `step` is the preflight.
+fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<&'a Rehearsal> {
+    let rehearsal = round.operation.rehearsal.as_ref()?;
+    (step.kind == StepKind::Preflight).then_some(rehearsal)
+}
+
+fn choose_in_step<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Result<&'a NodeId, Obstacle> {
+    let siblings: Vec<_> = siblings(round.state, round.operation).collect();
+    choose_node(
+        round.state,
+        round.fleet,
+        round.now,
+        round.operation,
+        &siblings,
+        remaining_nodes(step),
+    )
+}
+
+/// A node that a new leader knows nothing about yet. It may be the best one.
+fn find_unheard_node<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Option<&'a NodeId> {
+    remaining_nodes(step).find(|node| round.fleet.liveness(node, round.now) == Liveness::Unknown)
+}
+
+/// The nodes that could still rehearse: those that have neither failed nor been skipped.
+fn remaining_nodes(step: &Step) -> impl Iterator<Item = &NodeId> {
+    step.entries()
+        .filter(|(_, entry)| matches!(entry.verdict, None | Some(Verdict::Verified)))
+        .map(|(node, _)| node)
+}
+
+fn conclude_command(
+    round: &PlanningRound<'_>,
+    rehearser: Option<&Rehearser>,
+    report: RehearsalReport,
+) -> Command {
+    Command::ConcludeRehearsal {
+        operation: round.operation.id.clone(),
+        step: round.operation.cursor,
+        rehearser: rehearser.cloned(),
+        report,
+    }
+}

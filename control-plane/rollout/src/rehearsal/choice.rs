@@ -1,0 +1,160 @@
+//! Chooses the node that *rehearses* an upgrade: it sends the same requests through the former and
+//! the new release, in temporary (*scratch*) Kongs.
+//!
+//! A command that changes several plugins starts a *batch* of operations, which are each other's
+//! *siblings*. They should all rehearse on one node.
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::{Operation, Rehearsal};
+use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{KongFacts, KongRole, NodeStatus};
+use kctl_shared::time::Timestamp;
+
+use crate::fleet::Fleet;
+
+/// The feature level from which an agent can rehearse.
+const MIN_AGENT_LEVEL: Level = Level::FIVE;
+
+/// Why a node cannot rehearse. The further down, the closer the node is to being able.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    Unavailable,
+    OtherRelease,
+    OldAgent,
+}
+
+impl Obstacle {
+    /// The text that users see after "not rehearsed, because".
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Unavailable => "no node with a running Kong is available",
+            Self::OtherRelease => "no available node runs the former release",
+            Self::OldAgent => "the agents run an older kctl",
+        }
+    }
+}
+
+/// How well a Kong suits a rehearsal, the best first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Suitability {
+    /// It can list the routes, and has the settings with which clients are served.
+    ProxyWithAdminApi,
+    ControlPlane,
+    Other,
+}
+
+impl Suitability {
+    fn of(kong: &KongFacts) -> Self {
+        match kong.role {
+            _ if !kong.has_admin_api => Self::Other,
+            KongRole::DataPlane => Self::Other,
+            KongRole::ControlPlane => Self::ControlPlane,
+            _ => Self::ProxyWithAdminApi,
+        }
+    }
+}
+
+/// Orders the nodes that can rehearse, the best first. Earlier fields weigh more.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// How many rehearsals of the batch went to another node, or cannot run on this one.
+    rehearsals_elsewhere: usize,
+    suitability: Suitability,
+    /// Some preflight of the batch would start no scratch Kong here. `false` ranks first.
+    needs_extra_scratch_kong: bool,
+}
+
+impl Rank {
+    fn of(
+        node: &NodeId,
+        status: &NodeStatus,
+        operation: &Operation,
+        siblings: &[&Operation],
+    ) -> Self {
+        let mut batch = siblings.iter().copied().chain([operation]);
+        Self {
+            rehearsals_elsewhere: siblings
+                .iter()
+                .filter(|sibling| rehearses_elsewhere(sibling, node, status))
+                .count(),
+            suitability: Suitability::of(&status.kong),
+            needs_extra_scratch_kong: batch.any(|part| !part.needs_scratch_kong_on(node)),
+        }
+    }
+}
+
+/// Whether the sibling's rehearsal went to another node, or cannot run on this one.
+fn rehearses_elsewhere(sibling: &Operation, node: &NodeId, status: &NodeStatus) -> bool {
+    match &sibling.rehearsal {
+        Some(Rehearsal::Due) => {
+            let can_run_here =
+                sibling.target.includes(node) && runs_former_release(sibling, status);
+            !can_run_here
+        }
+        Some(Rehearsal::Running(rehearser)) => rehearser.node != *node,
+        Some(Rehearsal::Finished { .. }) | None => false,
+    }
+}
+
+/// Chooses the best of `nodes`. If possible, the `siblings` in the operation's batch get the same
+/// one, because some faults show only when the new releases run together.
+///
+/// # Errors
+/// The obstacle of the node that came closest.
+pub fn choose_node<'a>(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    operation: &Operation,
+    siblings: &[&Operation],
+    nodes: impl Iterator<Item = &'a NodeId>,
+) -> Result<&'a NodeId, Obstacle> {
+    let mut closest = Obstacle::Unavailable;
+    let mut candidates = Vec::new();
+    for node in nodes {
+        match ensure_can_rehearse(state, fleet, now, operation, node) {
+            Ok(status) => candidates.push((Rank::of(node, status, operation, siblings), node)),
+            Err(obstacle) => closest = closest.max(obstacle),
+        }
+    }
+    let (_, best) = candidates.into_iter().min().ok_or(closest)?;
+    Ok(best)
+}
+
+/// Returns the node's status if it can rehearse the operation.
+fn ensure_can_rehearse<'a>(
+    state: &ClusterState,
+    fleet: &'a Fleet,
+    now: Timestamp,
+    operation: &Operation,
+    node: &NodeId,
+) -> Result<&'a NodeStatus, Obstacle> {
+    if !fleet.is_kong_running(node, now) || state.is_held(node) {
+        return Err(Obstacle::Unavailable);
+    }
+    let status = fleet.status(node).ok_or(Obstacle::Unavailable)?;
+    if !runs_former_release(operation, status) {
+        return Err(Obstacle::OtherRelease);
+    }
+    match fleet.level(node) {
+        Some(level) if level >= MIN_AGENT_LEVEL => Ok(status),
+        _ => Err(Obstacle::OldAgent),
+    }
+}
+
+/// Whether the node runs the code that the operation replaces: kctl's former release, or else a
+/// different copy that was installed by hand.
+pub fn runs_former_release(operation: &Operation, status: &NodeStatus) -> bool {
+    let Some(previous) = operation.previous else {
+        let unmanaged_copies = &status.found;
+        return unmanaged_copies
+            .iter()
+            .any(|copy| copy.plugin == operation.plugin && copy.digest != Some(operation.release));
+    };
+    status
+        .plugins
+        .get(&operation.plugin)
+        .and_then(|plugin| plugin.loaded.as_ref())
+        .is_some_and(|loaded| loaded.digest == previous)
+}

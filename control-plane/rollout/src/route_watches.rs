@@ -1,0 +1,216 @@
+//! Derives a node's *watches*: for each change in progress, the routes whose traffic it reports.
+//!
+//! Unchanged nodes report them too, because changed nodes are compared with them. This is soft
+//! state: it is no part of a spec, and agents do not store it.
+//!
+//! A *selector* tells an agent which routes a change affects: those of a plugin, or those of some
+//! *scopes*, the routes and services that configurations (*entities*) are attached to. The
+//! *applier* is the node that writes configurations for its group. In Kong's hybrid mode they also
+//! reach data planes in other groups.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::configs::ConfigRevision;
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck};
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::{RouteScope, RouteSelector};
+
+use super::fleet::Fleet;
+
+/// Most scopes of one change. Every node gets them, and this many take about 10 KiB.
+pub const MAX_SCOPES: usize = 256;
+
+/// The key under which agents report the routes of an operation.
+pub fn operation_key(operation: &Operation) -> String {
+    operation.id.to_string()
+}
+
+/// The key under which agents report the routes of a revision of configurations.
+pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
+    format!("{group}/{}", revision.number)
+}
+
+/// A change whose routes a node reports.
+#[derive(Debug)]
+pub struct WatchedChange<'a> {
+    pub key: String,
+    subject: Subject<'a>,
+}
+
+#[derive(Debug)]
+enum Subject<'a> {
+    Release(&'a Operation),
+    Removal(&'a Operation),
+    Revision(&'a BTreeSet<RouteScope>),
+}
+
+/// Changes whenever the selector of a [`WatchedChange`] does. Thousands of sessions keep and
+/// compare this, which is much cheaper than the selector.
+#[derive(Debug, PartialEq, Eq)]
+pub struct WatchVersion {
+    key: String,
+    /// A removal's list of entities only grows, so its length shows every change. 0 for others.
+    entity_count: usize,
+}
+
+impl WatchedChange<'_> {
+    pub fn version(&self) -> WatchVersion {
+        WatchVersion {
+            key: self.key.clone(),
+            entity_count: match self.subject {
+                Subject::Removal(operation) => operation.entities.len(),
+                Subject::Release(_) | Subject::Revision(_) => 0,
+            },
+        }
+    }
+
+    pub fn build_selector(&self) -> RouteSelector {
+        match self.subject {
+            Subject::Release(operation) => RouteSelector {
+                plugin: Some(operation.plugin.to_string()),
+                scopes: BTreeSet::new(),
+            },
+            // Once the entities are deleted, Kong no longer knows the plugin's routes.
+            Subject::Removal(operation) => RouteSelector {
+                plugin: Some(operation.plugin.to_string()),
+                scopes: collect_scopes(
+                    operation.entities.values().map(|place| decode_scope(place)),
+                ),
+            },
+            Subject::Revision(scopes) => RouteSelector {
+                plugin: None,
+                scopes: scopes.clone(),
+            },
+        }
+    }
+}
+
+/// Lists the changes whose routes `node` reports. It does not loop over the other nodes.
+pub fn list_changes<'a>(
+    state: &'a ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+) -> Vec<WatchedChange<'a>> {
+    let Some(record) = state.nodes.get(node) else {
+        return Vec::new();
+    };
+    // The id that a Kong control plane shares with its data planes; empty for any other Kong.
+    let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
+    let is_hybrid = !cluster.is_empty();
+
+    let mut changes = Vec::new();
+    for (name, group) in &state.groups {
+        let is_own_group = *name == record.group;
+        if !is_own_group && !is_hybrid {
+            continue;
+        }
+        let gets_configs_of = |applier: Option<&NodeId>| {
+            is_own_group
+                || applier.is_some_and(|applier| may_be_in_cluster(fleet, applier, cluster))
+        };
+
+        for operation in list_watched_operations(state, group) {
+            // A removal deletes configurations, so it can affect nodes of other groups too.
+            let (subject, affects_node) = if operation.kind == OperationKind::Remove {
+                let applier = find_applier_or_substitute(operation);
+                (Subject::Removal(operation), gets_configs_of(applier))
+            } else {
+                let has_reached_node = is_own_group && !awaits_first_step(operation, node);
+                (Subject::Release(operation), has_reached_node)
+            };
+            if affects_node {
+                let key = operation_key(operation);
+                changes.push(WatchedChange { key, subject });
+            }
+        }
+
+        let applier = group.configs.applier.as_ref().map(|(node, _)| node);
+        if gets_configs_of(applier) {
+            changes.extend(find_watched_revision(name, group));
+        }
+    }
+    changes
+}
+
+/// Whether the applier's Kong may belong to the hybrid `cluster`.
+fn may_be_in_cluster(fleet: &Fleet, applier: &NodeId, cluster: &str) -> bool {
+    match fleet.status(applier) {
+        Some(status) => status.kong.cluster == cluster,
+        // After an election, a watch must not end just because the applier has not reported yet.
+        None => true,
+    }
+}
+
+/// Whether the node has yet to be told to begin the operation's first step. The watch can then go
+/// out with that instruction, which saves a round of messages to all nodes.
+fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
+    let first_entry = operation
+        .steps
+        .first()
+        .and_then(|step| step.nodes.get(node));
+    operation.cursor == 0 && first_entry.is_some_and(|entry| entry.grant.is_none())
+}
+
+/// A node that tells which hybrid cluster the operation writes to. That is its applier or, at its
+/// very start and end when it has none, any node of its last step.
+fn find_applier_or_substitute(operation: &Operation) -> Option<&NodeId> {
+    match &operation.applier {
+        Some(applier) => Some(&applier.node),
+        None => operation.steps.last()?.nodes.keys().next(),
+    }
+}
+
+fn list_watched_operations<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+) -> impl Iterator<Item = &'a Operation> {
+    group
+        .plugins
+        .values()
+        .filter_map(|plugin| state.running_change(plugin))
+        .filter(|operation| operation.policy.traffic != TrafficCheck::Off)
+}
+
+fn find_watched_revision<'a>(name: &GroupName, group: &'a Group) -> Option<WatchedChange<'a>> {
+    let revision = group.configs.newest()?;
+    let watch = revision.watch.as_ref()?;
+    // A watch that has ended has no scopes left.
+    let is_watched = watch.check != TrafficCheck::Off && !watch.scopes.is_empty();
+    is_watched.then(|| WatchedChange {
+        key: revision_key(name, revision),
+        subject: Subject::Revision(&watch.scopes),
+    })
+}
+
+/// Collects up to [`MAX_SCOPES`] distinct scopes. A larger change may affect any route.
+pub fn collect_scopes(all: impl IntoIterator<Item = RouteScope>) -> BTreeSet<RouteScope> {
+    let mut scopes = BTreeSet::new();
+    for scope in all {
+        scopes.insert(scope);
+        if scopes.len() > MAX_SCOPES {
+            let some_requests_of_any_route = RouteScope {
+                route: None,
+                service: None,
+                is_partial: true,
+            };
+            return BTreeSet::from([some_requests_of_any_route]);
+        }
+    }
+    scopes
+}
+
+/// Decodes the stored form in [`Operation::entities`], such as `route+consumer route=R,consumer=C`.
+fn decode_scope(place: &str) -> RouteScope {
+    let (_, targets) = place.split_once(' ').unwrap_or_default();
+    let mut scope = RouteScope::default();
+    for target in targets.split_terminator(',') {
+        match target.split_once('=') {
+            Some(("route", route)) => scope.route = Some(route.to_owned()),
+            Some(("service", service)) => scope.service = Some(service.to_owned()),
+            // Another target, such as a consumer, selects only some requests of the routes.
+            _ => scope.is_partial = true,
+        }
+    }
+    scope
+}

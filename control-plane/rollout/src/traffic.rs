@@ -1,0 +1,87 @@
+//! Judges a change by what Kong's clients get, and stops a change that harms them.
+//!
+//! Agents only count. The leader judges, because only it can compare nodes. It keeps no history of
+//! its own, so a new leader reaches the same verdict. `docs/traffic.md` has the user's view.
+//!
+//! From measurements to findings:
+//!
+//! - `node_traffic`: one node's report, on the leader's clock
+//! - [`verdict`]: the statistics, which turn timelines into *findings* of harm
+//! - `judged_node`: a node with its findings
+//! - `reverts`: earlier changes that were rolled back or undone
+//! - `lua_errors`: which change an uncaught error belongs to
+//!
+//! From findings to decisions. A *watch* is the time for which a change waits for traffic:
+//!
+//! - [`watch`]: how long a watch lasts
+//! - `release` and `wave`: judge the nodes of an install or upgrade, and stop or delay its waves
+//! - `removal`: aborts a removal
+//! - `revision`: judges a change of plugin configurations
+//! - [`later`]: reports harm outside of a watch
+//! - [`summary`]: tells the user what was checked
+
+mod judged_node;
+pub mod later;
+pub mod lua_errors;
+pub mod node_traffic;
+pub mod release;
+pub(super) mod removal;
+mod reverts;
+pub(super) mod revision;
+pub mod summary;
+pub mod verdict;
+pub mod watch;
+pub(super) mod wave;
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::{Step, StepKind};
+use kctl_shared::codes::Code;
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::TrafficReport;
+
+use super::fleet::Fleet;
+use super::round::PlanningRound;
+
+/// Whether the node's release of `plugin` throws errors, or the node's clients suffer from a
+/// change.
+pub fn is_harmed(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    plugin: &PluginName,
+    now: Timestamp,
+) -> bool {
+    if fleet
+        .status(node)
+        .is_some_and(|status| lua_errors::is_throwing(status, plugin))
+    {
+        return true;
+    }
+    // Growing memory is reported to the user, but does not count as harm to clients.
+    later::find_harm(state, fleet, node, now)
+        .iter()
+        .any(|harm| harm.code != Code::MEMORY_GROWS)
+}
+
+/// Whether requests arrive at the node.
+pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
+    traffic_report(fleet, node).is_some_and(|report| report.busy)
+}
+
+/// Whether the node may reload at once, beyond the limits on parallel reloads, because the step
+/// takes a harmful release away.
+pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
+    let operation = round.operation;
+    if step.kind != StepKind::Restore && !operation.policy.urgent {
+        return false;
+    }
+    // Nodes that are drained or restarted keep to the limits, or the whole group would be out.
+    let stays_in_service =
+        traffic_report(round.fleet, node).is_some_and(|report| !report.interrupts);
+    stays_in_service && is_harmed(round.state, round.fleet, node, &operation.plugin, round.now)
+}
+
+fn traffic_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a TrafficReport> {
+    fleet.status(node)?.traffic.as_ref()
+}

@@ -1,0 +1,193 @@
+//! Finds harm to clients that shows after a change has passed its check on traffic. `kctl status`
+//! reports it, and it makes an undo urgent.
+//!
+//! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
+//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
+//! A `rehearsal_only` operation is a dry run, so it is no change.
+
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::{Accepted, Phase};
+use kctl_shared::codes::Code;
+use kctl_shared::evidence::format_latency;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural;
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{History, MemoryGrowth};
+
+use super::node_traffic::NodeTraffic;
+use super::verdict;
+use super::verdict::change::Change;
+use super::verdict::finding::Harm;
+use crate::fleet::Fleet;
+
+/// For this long after a change, a node is compared with the time before it.
+pub const AFTER_CHANGE_MS: u64 = 600_000;
+/// Responses to clients that are older than this say nothing about the present.
+const MAX_RESPONSE_AGE_MS: u64 = 30_000;
+/// A crash is shown for this long, unless Kong reloads.
+const MAX_CRASH_AGE_MS: u64 = 300_000;
+const MIB: u64 = 1 << 20;
+
+/// Finds what harms the node's clients now.
+pub fn find_harm(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    now: Timestamp,
+) -> Vec<Failure> {
+    let Some(traffic) = NodeTraffic::of(fleet, node) else {
+        return Vec::new();
+    };
+    let Some((group_name, group)) = state
+        .nodes
+        .get(node)
+        .and_then(|record| state.groups.get_key_value(&record.group))
+    else {
+        return Vec::new();
+    };
+
+    // What came before the latest reload or rollback says nothing about the present.
+    let last_reload = traffic.history.reloads().next();
+    let last_revert = find_last_revert(state, group_name, traffic.report.config_delay_ms);
+    let relevant_from = last_reload.max(last_revert).unwrap_or_default();
+
+    let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
+    if traffic.is_fresh(now) {
+        if let Some(growth) = traffic.history.find_memory_growth() {
+            harms.push(Failure::new(Code::MEMORY_GROWS, describe_growth(growth)));
+        }
+        harms.extend(find_rises(
+            state,
+            group,
+            traffic.history,
+            relevant_from,
+            now,
+        ));
+    }
+    harms
+}
+
+/// Finds when the group's latest rollback or undo of configurations took effect on a node whose
+/// workers need `config_delay_ms` to get a configuration.
+pub fn find_last_revert(
+    state: &ClusterState,
+    group: &GroupName,
+    config_delay_ms: u64,
+) -> Option<Timestamp> {
+    let newest_revision = state.groups.get(group)?.configs.newest();
+    let configs_undone_at = newest_revision
+        .filter(|revision| revision.undo_to.is_some())
+        .and_then(|revision| revision.watch.as_ref()?.written_at)
+        .map(|written_at| written_at.plus_ms(config_delay_ms));
+    // An operation that has finished without success was rolled back.
+    let rolled_back_at = state
+        .operations
+        .values()
+        .filter(|operation| operation.group == *group && operation.phase != Phase::Succeeded)
+        .filter(|operation| !operation.policy.rehearsal_only)
+        .filter_map(|operation| operation.finished_at)
+        .max();
+    rolled_back_at.max(configs_undone_at)
+}
+
+pub(super) fn describe_growth(growth: MemoryGrowth) -> String {
+    format!(
+        "the workers' memory keeps growing: from {} to {} MiB in {}",
+        growth.from / MIB,
+        growth.to / MIB,
+        format_latency(growth.ms)
+    )
+}
+
+fn find_crashes(
+    traffic: &NodeTraffic<'_>,
+    relevant_from: Timestamp,
+    now: Timestamp,
+) -> Option<Failure> {
+    let from = relevant_from.max(now.minus_ms(MAX_CRASH_AGE_MS));
+    let crashes = traffic.history.since(from).crashes;
+    if crashes == 0 {
+        return None;
+    }
+    let workers = plural::count(crashes, "worker");
+    let how = &traffic.report.last_crash;
+    let message =
+        format!("{workers} of Kong crashed in the last minutes; the last one exited {how}");
+    Some(Failure::new(Code::WORKERS_CRASH, message))
+}
+
+/// Finds rises of 5xx and of latency that a change has clearly caused, at most one for each code.
+fn find_rises(
+    state: &ClusterState,
+    group: &Group,
+    history: History<'_>,
+    relevant_from: Timestamp,
+    now: Timestamp,
+) -> Vec<Failure> {
+    let changes = list_recent_changes(group, history, now);
+    let last_change = changes.iter().copied().max().unwrap_or_default();
+    let from = relevant_from
+        .max(last_change)
+        .max(now.minus_ms(MAX_RESPONSE_AGE_MS));
+
+    // Compare the traffic since `from` with the traffic before each change, not only the last: the
+    // traffic before the last change may already show the harm of an earlier one.
+    let mut rises: Vec<Failure> = Vec::new();
+    for at in changes {
+        let change = Change {
+            node: history,
+            at,
+            from,
+            // Compare the node only with its own past, not with other nodes.
+            peers: &[],
+        };
+        for finding in verdict::judge(change) {
+            let is_shown = match finding.harm {
+                Harm::ServerErrors | Harm::UpstreamErrors => true,
+                Harm::Slowness => !is_slowness_accepted(state, group, now),
+                // Crashes and Lua errors are reported separately, and 4xx may be intended.
+                Harm::Crashes | Harm::Throws | Harm::Rejections | Harm::Admissions => false,
+            };
+            let code = finding.harm.code();
+            let is_first_of_its_code = rises.iter().all(|rise| rise.code != code);
+            if is_shown && finding.is_clear() && is_first_of_its_code {
+                rises.push(Failure::new(code, finding.figures));
+            }
+        }
+    }
+    rises
+}
+
+/// Lists the times of recent reloads, then those of recent revisions, each newest first.
+fn list_recent_changes(group: &Group, history: History<'_>, now: Timestamp) -> Vec<Timestamp> {
+    let reloads = history.reloads().take_while(|at| is_recent(*at, now));
+    let revisions = group
+        .configs
+        .revisions
+        .iter()
+        .rev()
+        .map(|revision| revision.at)
+        .take_while(|at| is_recent(*at, now));
+    reloads.chain(revisions).collect()
+}
+
+/// Whether a recent or running operation of the group has `--accept slower`.
+fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> bool {
+    let recent_operations = group
+        .history
+        .values()
+        .filter_map(|plugin_history| plugin_history.last())
+        .filter(|entry| is_recent(entry.at, now))
+        .map(|entry| &entry.operation);
+    let running_operations = group.plugins.values().flat_map(|plugin| &plugin.operation);
+    recent_operations
+        .chain(running_operations)
+        .filter_map(|id| state.operations.get(id))
+        .filter(|operation| !operation.policy.rehearsal_only)
+        .any(|operation| operation.policy.accept.contains(&Accepted::Slower))
+}
+
+fn is_recent(changed_at: Timestamp, now: Timestamp) -> bool {
+    now.since(changed_at) < AFTER_CHANGE_MS
+}

@@ -1,0 +1,69 @@
+//! Attributes the uncaught Lua errors in the agents' reports to plugins, releases and operations.
+//!
+//! Agents report the exits of a plugin server in Go in the same form ([`LuaError::is_exit`]).
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::OperationKind;
+use kctl_shared::codes::Code;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::spec::NodeStatus;
+use kctl_shared::traffic::LuaError;
+
+use crate::round::PlanningRound;
+
+pub fn code_of(error: &LuaError) -> Code {
+    if error.is_exit {
+        Code::PLUGIN_SERVER_DOWN
+    } else {
+        Code::PLUGIN_THROWS
+    }
+}
+
+/// The node's errors whose plugin is known.
+pub fn plugin_errors(status: &NodeStatus) -> impl Iterator<Item = &LuaError> {
+    status
+        .traffic
+        .iter()
+        .flat_map(|traffic| &traffic.errors)
+        .filter(|error| has_plugin(error))
+}
+
+/// Whether the error names its plugin. Kong 3 logs the error of a timer without a stack, so an
+/// error that a library raises there may belong to any plugin.
+pub(super) fn has_plugin(error: &LuaError) -> bool {
+    !error.plugin.is_empty()
+}
+
+/// Whether the release of `plugin` that the node has loaded has errors that have not ended.
+pub(super) fn is_throwing(status: &NodeStatus, plugin: &PluginName) -> bool {
+    let Some(loaded) = status
+        .plugins
+        .get(plugin)
+        .and_then(|plugin| plugin.loaded.as_ref())
+    else {
+        return false;
+    };
+    plugin_errors(status)
+        .any(|error| error.release == Some(loaded.digest) && error.ongoing.is_some())
+}
+
+/// Whether a running operation installs or removes the release that has the error. That operation
+/// answers for the error, so it is no side effect of another change.
+pub(super) fn has_own_operation(state: &ClusterState, group: &GroupName, error: &LuaError) -> bool {
+    let Ok(plugin) = PluginName::parse(&error.plugin) else {
+        return false;
+    };
+    state.operation_on(group, &plugin).is_some_and(|operation| {
+        operation.kind == OperationKind::Remove || error.release == Some(operation.release)
+    })
+}
+
+/// Whether no node of the group has seen this error in the release that the operation replaces.
+pub(super) fn is_new_in_release(round: &PlanningRound<'_>, error: &LuaError) -> bool {
+    // If `previous` is `None`, it matches the errors of a copy that was installed by hand.
+    let previous = round.operation.previous;
+    !round
+        .group_statuses()
+        .flat_map(plugin_errors)
+        .any(|former| former.release == previous && error.repeats(former))
+}

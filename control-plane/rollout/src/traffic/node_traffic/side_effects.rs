@@ -1,0 +1,201 @@
+//! Finds the *side effects* of a change on one node: uncaught errors that other plugins began to
+//! throw with it. Also quotes what plugins have logged since.
+//!
+//! A *series* is a run of occurrences of one error, which the agent reports by its first and its
+//! latest time. *Peers* are nodes with traffic that did not get the change. A change is *reverted*
+//! if it was rolled back or undone.
+
+use std::ops::Range;
+
+use kctl_core::state::model::ClusterState;
+use kctl_shared::name::GroupName;
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::JUST_BEFORE_MS;
+use kctl_shared::traffic::LuaError;
+
+use super::{NodeTraffic, QUIET_MS};
+use crate::traffic::verdict;
+use crate::traffic::verdict::finding::{Certainty, Finding, Harm, Patience};
+use crate::traffic::{lua_errors, reverts};
+
+/// How long peers get to show the same error.
+const PEER_ERROR_DELAY_MS: u64 = 1_000;
+/// How long the errors of a change may go on after it was reverted.
+const AFTERMATH_MS: u64 = 15_000;
+
+/// The occurrences of an error that has not ended, on the leader's clock.
+#[derive(Clone, Copy)]
+struct ErrorSeries {
+    first: Timestamp,
+    latest: Timestamp,
+}
+
+impl NodeTraffic<'_> {
+    /// Finds the most frequent error that began with the change, and that no peer has.
+    pub(super) fn find_side_effect(
+        &self,
+        state: &ClusterState,
+        group: &GroupName,
+        changed_at: Timestamp,
+        peers: &[Self],
+    ) -> Option<Finding> {
+        let error = self
+            .report
+            .errors
+            .iter()
+            .filter(|error| lua_errors::has_plugin(error))
+            // An operation on the faulty release itself deals with that release's errors.
+            .filter(|error| !lua_errors::has_own_operation(state, group, error))
+            .filter(|error| self.is_new_error(state, error, changed_at))
+            .filter(|error| {
+                !peers
+                    .iter()
+                    .any(|peer| peer.has_same_error(error, changed_at))
+            })
+            .max_by_key(|error| error.count)?;
+
+        // After a fix, requests that used to fail early reach other plugins and their errors.
+        if verdict::has_success_rate_risen(self.history, changed_at) {
+            return None;
+        }
+
+        // The finding is clear only once every peer has had time to report the same error.
+        let began_at = self.series(error)?.first.max(changed_at);
+        let due_on_peers = began_at.plus_ms(PEER_ERROR_DELAY_MS);
+        let certainty = if peers.iter().all(|peer| peer.history.until >= due_on_peers) {
+            Certainty::Clear
+        } else {
+            Certainty::Suspected
+        };
+        let figures = format!(
+            "{} began to throw errors: {}",
+            error.plugin,
+            error.message()
+        );
+        Some(Finding {
+            harm: Harm::Throws,
+            certainty,
+            patience: Patience::OfNode,
+            figures,
+        })
+    }
+
+    /// Quotes the most frequent relevant line that plugins have logged since `since`, as a clause
+    /// to append to a message; empty if there is none. The quote has only the words that all such
+    /// log entries share, so it reveals nothing of a single request.
+    pub fn quote_log(&self, since: Timestamp, is_relevant: impl Fn(&LuaError) -> bool) -> String {
+        let most_frequent = self
+            .report
+            .logged
+            .iter()
+            .filter(|line| is_relevant(line) && self.has_occurred_since(line, since))
+            .max_by_key(|line| line.count);
+        let Some(line) = most_frequent else {
+            return String::new();
+        };
+        format!(
+            "; {} logs: {}:{}: {}",
+            line.plugin,
+            line.file,
+            line.line,
+            line.pattern.trim_end()
+        )
+    }
+
+    /// Whether the error began with the change.
+    ///
+    /// Occurrences during an earlier change that was reverted do not make it an old error.
+    /// Otherwise the second try of a harmful change would pass.
+    fn is_new_error(&self, state: &ClusterState, error: &LuaError, changed_at: Timestamp) -> bool {
+        let Some(series) = self.series(error) else {
+            return false;
+        };
+        let began_before_change = series.first < changed_at;
+        if began_before_change && !self.has_resumed_after_revert(state, series, changed_at) {
+            return false;
+        }
+
+        // The present series belongs to the change. But the error may have had an earlier series.
+        let Some(earlier_at) = error.earlier.map(|at| self.leader_time(at)) else {
+            return true;
+        };
+        let was_long_ago = changed_at.since(earlier_at) > QUIET_MS;
+        was_long_ago
+            || self
+                .list_reverted_periods(state, changed_at)
+                .any(|period| period.contains(&earlier_at))
+    }
+
+    /// Whether a series that began before the change is really two: one that a reverted change
+    /// caused, and one that this change causes. The agent reports them as one if the second try
+    /// follows within seconds.
+    ///
+    /// ```text
+    /// changes   [ first try ]revert      [ second try, from `changed_at`
+    /// errors      x x x x x x    pause     x x x x
+    ///             ^ series.first                 ^ series.latest
+    /// ```
+    fn has_resumed_after_revert(
+        &self,
+        state: &ClusterState,
+        series: ErrorSeries,
+        changed_at: Timestamp,
+    ) -> bool {
+        let occurs_since_change = series.latest >= changed_at;
+        if !occurs_since_change || !self.has_paused(series, changed_at) {
+            return false;
+        }
+
+        let periods: Vec<_> = self.list_reverted_periods(state, changed_at).collect();
+        let began_in_reverted_change = periods.iter().any(|period| period.contains(&series.first));
+        let is_quick_second_try = periods.iter().any(|period| period.contains(&changed_at));
+        began_in_reverted_change && is_quick_second_try
+    }
+
+    /// Whether the series has a gap, just before the change or later, in which the node served
+    /// requests without any Lua error.
+    fn has_paused(&self, series: ErrorSeries, changed_at: Timestamp) -> bool {
+        let from = series.first.max(changed_at.minus_ms(JUST_BEFORE_MS));
+        self.history
+            .within(from..series.latest)
+            .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0)
+    }
+
+    /// Lists the periods in which changes that ended before `changed_at` may have caused errors:
+    /// from the start of each reverted change until [`AFTERMATH_MS`] after its revert.
+    fn list_reverted_periods(
+        &self,
+        state: &ClusterState,
+        changed_at: Timestamp,
+    ) -> impl Iterator<Item = Range<Timestamp>> {
+        reverts::list_operations(state, self.node)
+            .filter_map(|operation| Some(operation.created_at..operation.finished_at?))
+            .chain(reverts::list_revisions(state, self.node, self.is_hybrid))
+            .filter(move |change| change.end <= changed_at)
+            .map(|change| change.start..change.end.plus_ms(AFTERMATH_MS))
+    }
+
+    /// Whether this node has had an error at the same source line since `since`.
+    fn has_same_error(&self, error: &LuaError, since: Timestamp) -> bool {
+        self.report
+            .errors
+            .iter()
+            .filter(|own| {
+                own.plugin == error.plugin && own.file == error.file && own.line == error.line
+            })
+            .any(|own| self.has_occurred_since(own, since))
+    }
+
+    fn has_occurred_since(&self, error: &LuaError, since: Timestamp) -> bool {
+        self.series(error)
+            .is_some_and(|series| series.latest >= since)
+    }
+
+    fn series(&self, error: &LuaError) -> Option<ErrorSeries> {
+        let (first, latest) = error.ongoing?;
+        Some(ErrorSeries {
+            first: self.leader_time(first),
+            latest: self.leader_time(latest),
+        })
+    }
+}

@@ -1,0 +1,258 @@
+//! Judges the traffic of each node that has loaded the release of an install or upgrade.
+//!
+//! [`ReleaseTraffic`] finds out when each node loaded the release. It compares the node's traffic
+//! since then with that before (its *baseline*), and with that of its *peers*: nodes without the
+//! release or, for the last wave, those of earlier waves. A finding is *clear* if the release
+//! caused the harm, and *suspected* if it is too early to tell. Users can allow some kinds of harm
+//! with `--accept`. [`super::wave`] acts on the result.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, WatchedRoutes};
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::WATCH_MS;
+
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
+use super::verdict::finding::{Certainty, Finding, Harm};
+use super::verdict::routes::MIN_ROUTE_ANSWERS;
+use super::watch::{PeerCandidates, WatchLength};
+use crate::fleet::Fleet;
+use crate::round::PlanningRound;
+use crate::route_watches;
+
+/// The traffic of the operation's group, divided by whether the nodes have the release.
+#[derive(Debug)]
+pub struct ReleaseTraffic<'a> {
+    state: &'a ClusterState,
+    operation: &'a Operation,
+    pub changed: BTreeMap<&'a NodeId, ChangedNode<'a>>,
+    peer_candidates: PeerCandidates<NodeTraffic<'a>>,
+}
+
+/// A node that has loaded the release.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangedNode<'a> {
+    pub traffic: NodeTraffic<'a>,
+    pub loaded_at: Timestamp,
+}
+
+impl<'a> ChangedNode<'a> {
+    /// Returns `None` if the node has not loaded the release yet, or has no measurements.
+    fn new(fleet: &'a Fleet, node: &NodeId, entry: &NodeStep) -> Option<Self> {
+        let traffic = NodeTraffic::of(fleet, node)?;
+        let dispatched_at = entry.dispatched_at?;
+        // Reloads come newest first, so this is the first one after the dispatch.
+        let first_reload = traffic
+            .history
+            .reloads()
+            .take_while(|at| *at >= dispatched_at)
+            .last();
+        Some(Self {
+            traffic,
+            // If the timeline shows no reload, the time of the node's verdict stands in for it.
+            loaded_at: first_reload.or(entry.finished_at)?,
+        })
+    }
+}
+
+impl<'a> ReleaseTraffic<'a> {
+    pub fn new(
+        state: &'a ClusterState,
+        fleet: &'a Fleet,
+        operation: &'a Operation,
+        now: Timestamp,
+    ) -> Self {
+        let dispatches = find_first_dispatches(operation);
+        let changed = dispatches
+            .iter()
+            .filter_map(|(node, entry)| Some((*node, ChangedNode::new(fleet, node, entry)?)))
+            .collect();
+
+        let group_nodes = || state.nodes_of(&operation.group).map(|(node, _)| node);
+        let unchanged = group_nodes().filter(|node| !dispatches.contains_key(node));
+        let of_earlier_waves = group_nodes().filter(|node| {
+            dispatches.contains_key(node)
+                && operation
+                    .current_step()
+                    .is_some_and(|step| !step.nodes.contains_key(*node))
+        });
+        let peer_candidates = PeerCandidates {
+            unchanged: NodeTraffic::select_peers(fleet, unchanged, now),
+            of_earlier_waves: NodeTraffic::select_peers(fleet, of_earlier_waves, now),
+        };
+        Self {
+            state,
+            operation,
+            changed,
+            peer_candidates,
+        }
+    }
+
+    pub(super) fn of_round(round: &PlanningRound<'a>) -> Self {
+        Self::new(round.state, round.fleet, round.operation, round.now)
+    }
+
+    /// Finds what is or may be worse on the node since it loaded the release, gravest first. The
+    /// release's own Lua errors are not included: [`super::wave`] checks those separately.
+    pub(super) fn judge(&self, node: &NodeId) -> Option<JudgedNode<'a>> {
+        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
+        let change = NodeChange {
+            group: &self.operation.group,
+            key: &route_watches::operation_key(self.operation),
+            changed_at: *loaded_at,
+            // A reload takes effect at once: from then on, all new requests meet the release.
+            served_at: *loaded_at,
+        };
+        let peers = self.peers_of(node);
+        let mut judged = traffic.judge(self.state, change, peers);
+
+        // Without peers, an upstream's outage looks like harm. So a rise over its own baseline
+        // alone does not fail a node that has passed its wave.
+        if peers.is_empty() && !self.is_in_current_wave(node) {
+            for finding in &mut judged.findings {
+                let may_come_from_upstream = !matches!(finding.harm, Harm::Crashes | Harm::Throws);
+                if may_come_from_upstream {
+                    finding.certainty = finding.certainty.min(Certainty::Suspected);
+                }
+            }
+        }
+        Some(judged)
+    }
+
+    /// Chooses how long to watch the plugin's routes on a node: briefly if earlier waves have
+    /// checked them all. A route's clients may use only some nodes, so even a late wave can be the
+    /// first to serve that route with the release.
+    pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
+        let has_earlier_wave_seen_routes = self
+            .list_routes_of_earlier_waves()
+            .any(|(routes, _)| !routes.listed.is_empty());
+        if !has_earlier_wave_seen_routes {
+            return WatchLength::Full;
+        }
+        // A *steady* route has enough regular requests to be judged within a full watch.
+        let mut steady_routes = node.list_steady_routes(ROUTE_WATCH_MS);
+        if steady_routes.all(|(key, _)| self.was_checked_in_earlier_wave(key)) {
+            WatchLength::Brief
+        } else {
+            WatchLength::Full
+        }
+    }
+
+    fn was_checked_in_earlier_wave(&self, key: &RouteKey) -> bool {
+        self.list_routes_of_earlier_waves()
+            .any(|(routes, loaded_at)| match routes.listed.get(key) {
+                Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
+                // An agent with too many routes omits those whose answers have not changed. A
+                // route that is missing from such a report counts as checked.
+                None => routes.omits_routes,
+            })
+    }
+
+    /// For each node of an earlier wave: its routes, and when it loaded the release, by its clock.
+    fn list_routes_of_earlier_waves(&self) -> impl Iterator<Item = (&'a WatchedRoutes, Timestamp)> {
+        let key = route_watches::operation_key(self.operation);
+        self.changed
+            .iter()
+            .filter(|(node, _)| !self.is_in_current_wave(node))
+            .filter_map(move |(_, ChangedNode { traffic, loaded_at })| {
+                Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
+            })
+    }
+
+    /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.
+    pub fn find_failure(&self, node: &NodeId, is_relevant: fn(Harm) -> bool) -> Option<Failure> {
+        let Finding { harm, figures, .. } =
+            self.judge(node)?.findings.into_iter().find(|finding| {
+                finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
+            })?;
+
+        let Operation {
+            plugin,
+            version,
+            release,
+            ..
+        } = self.operation;
+        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
+        let log_quote = traffic.quote_log(*loaded_at, |line| line.release == Some(*release));
+        let hint = match accept_option_for(harm) {
+            Some(option) => format!("; if that is intended, add --accept {}", option.as_str()),
+            None => String::new(),
+        };
+        let message = format!("with {plugin} {version}, {figures}{log_quote}{hint}");
+        Some(Failure::new(harm.code(), message))
+    }
+
+    /// Whether more evidence could turn a finding into a failure of the node.
+    pub fn is_harm_suspected(&self, node: &NodeId) -> bool {
+        self.judge(node)
+            .iter()
+            .flat_map(|judged| &judged.findings)
+            .any(|finding| finding.is_suspected() && !self.is_accepted(finding.harm))
+    }
+
+    /// Whether some peer has yet to report on the whole time for which the node is watched after
+    /// its reload.
+    pub fn has_lagging_peer(&self, node: &NodeId) -> bool {
+        let Some(changed) = self.changed.get(node) else {
+            return false;
+        };
+        let watch_end = changed.loaded_at.plus_ms(WATCH_MS);
+        self.peers_of(node)
+            .iter()
+            .any(|peer| peer.history.until < watch_end)
+    }
+
+    fn peers_of(&self, node: &NodeId) -> &[NodeTraffic<'a>] {
+        if Mutant::PeersIgnored.is_planted() {
+            return &[];
+        }
+        self.peer_candidates.choose(self.is_in_current_wave(node))
+    }
+
+    fn is_in_current_wave(&self, node: &NodeId) -> bool {
+        self.operation
+            .current_step()
+            .is_some_and(|step| step.nodes.contains_key(node))
+    }
+
+    pub fn is_accepted(&self, harm: Harm) -> bool {
+        // An undo restores a release that ran before, so it implies every value of `--accept`.
+        let is_undo = self.operation.undo_to.is_some();
+        accept_option_for(harm)
+            .is_some_and(|option| is_undo || self.operation.policy.accept.contains(&option))
+    }
+}
+
+/// Finds the entry with which each node was first told to enable the release. A retry does not
+/// count, because it finds the release loaded.
+fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> {
+    let waves = operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Enable);
+    let mut dispatches = BTreeMap::new();
+    for (node, entry) in waves.flat_map(Step::entries) {
+        if entry.dispatched_at.is_some() {
+            dispatches.entry(node).or_insert(entry);
+        }
+    }
+    dispatches
+}
+
+/// The value of `--accept` that allows this harm, if there is one.
+fn accept_option_for(harm: Harm) -> Option<Accepted> {
+    match harm {
+        Harm::Rejections => Some(Accepted::Rejections),
+        Harm::Admissions => Some(Accepted::Open),
+        Harm::Slowness => Some(Accepted::Slower),
+        Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
+    }
+}

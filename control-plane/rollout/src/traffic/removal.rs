@@ -1,0 +1,184 @@
+//! Watches the traffic during a removal: after the plugin's configurations (*entities*) are
+//! deleted, and briefly after each wave that drops the plugin.
+//!
+//! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
+//! to throw errors, or if workers crash. Changes in status codes or latency are often what a
+//! removal is for, so its summary only reports them.
+//!
+//! The removal waits only for *busy* nodes, which have requests to judge it by. A finding is
+//! *clear* if the evidence shows that the change caused the harm.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+use kctl_core::state::batch;
+use kctl_core::state::command::Command;
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
+use kctl_shared::codes::Code;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
+use super::verdict::finding::{Finding, Harm};
+use super::watch::{BRIEF_WATCH_MS, WatchLength};
+use crate::round::PlanningRound;
+use crate::waiting::WaitingOn;
+use crate::{route_watches, runbook};
+
+/// When the removal began to take something away. Returns `None` unless the operation is a removal
+/// that is watched and can still be aborted.
+pub(super) fn watched_since(operation: &Operation) -> Option<Timestamp> {
+    let is_watched = operation.kind == OperationKind::Remove
+        && operation.policy.traffic == TrafficCheck::Enforce
+        && operation.phase == Phase::Progressing
+        && !operation.is_past_point_of_no_return();
+    if !is_watched {
+        return None;
+    }
+    if operation.entities.is_empty() {
+        // Nothing changes before the first wave disables the plugin.
+        operation
+            .steps_of(StepKind::Disable)
+            .find_map(|wave| wave.started_at)
+    } else {
+        // The deletion of the entities already affects clients, so count from the first step.
+        operation.steps.iter().find_map(|step| step.started_at)
+    }
+}
+
+/// Compares each node's traffic with its own traffic before `changed_at`. No unchanged nodes
+/// (*peers*) exist to compare with, because the deletion of a configuration reaches all at once.
+pub(super) fn judge_nodes<'a>(
+    round: &PlanningRound<'a>,
+    changed_at: Timestamp,
+) -> Vec<JudgedNode<'a>> {
+    let group = &round.operation.group;
+    let route_report_key = &route_watches::operation_key(round.operation);
+    NodeTraffic::of_serving_nodes(round.state, round.fleet, group)
+        .into_iter()
+        .map(|traffic| {
+            // Kong's workers serve a change in the database only after a delay.
+            let served_at = changed_at.plus_ms(traffic.report.config_delay_ms);
+            let change = NodeChange {
+                group,
+                key: route_report_key,
+                changed_at,
+                served_at,
+            };
+            let no_peers = &[];
+            traffic.judge(round.state, change, no_peers)
+        })
+        .collect()
+}
+
+/// Plans the abort of the removal, if it does harm.
+pub(crate) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
+    let operation = round.operation;
+    let changed_at = watched_since(operation)?;
+    if Mutant::HarmfulRemovalGoesOn.is_planted() {
+        return None;
+    }
+    let (node, finding) = judge_nodes(round, changed_at)
+        .into_iter()
+        .find_map(|judged| {
+            let finding = judged.findings.into_iter().find(is_reason_to_abort)?;
+            Some((judged.traffic.node, finding))
+        })?;
+
+    // Do not abort if nothing was taken away yet, or if another operation of the same batch can no
+    // longer roll back: a batch succeeds or fails as a whole.
+    let rollback_steps = runbook::compensate_removal(round.state, operation);
+    if rollback_steps.is_empty()
+        || batch::find_irreversible_sibling(round.state, operation).is_some()
+    {
+        return None;
+    }
+    let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);
+    let error = Failure::new(finding.harm.code(), message);
+    Some(round.reroute_command(Phase::RollingBack, Some(error), rollback_steps))
+}
+
+fn is_reason_to_abort(finding: &Finding) -> bool {
+    finding.is_clear() && matches!(finding.harm, Harm::Crashes | Harm::Throws)
+}
+
+/// Returns the wait for a busy node that has not served enough requests without the configurations.
+/// The step `detach` deleted the last of them at `deleted_at`.
+pub(crate) fn check_watch_after_detach(
+    round: &PlanningRound<'_>,
+    deleted_at: Timestamp,
+) -> Option<WaitingOn> {
+    let changed_at = watched_since(round.operation)?;
+    if round.operation.entities.is_empty() {
+        return None;
+    }
+    for judged in judge_nodes(round, changed_at) {
+        let node = judged.traffic.node;
+        if awaits_traffic_after_deletion(judged, deleted_at, round.now) {
+            return Some(waiting_on_traffic(round, node, deleted_at));
+        }
+    }
+    None
+}
+
+/// Whether the node as a whole, or one of the plugin's routes, still needs more requests.
+fn awaits_traffic_after_deletion(
+    judged: JudgedNode<'_>,
+    deleted_at: Timestamp,
+    now: Timestamp,
+) -> bool {
+    // Count only the requests since all workers have dropped the last configuration.
+    let served_at = deleted_at.plus_ms(judged.traffic.report.config_delay_ms);
+    if is_watch_open(&judged.traffic, judged.changed_at, served_at, now) {
+        return true;
+    }
+    let since_deletion = JudgedNode {
+        served_at,
+        ..judged
+    };
+    // Harm on a route is only reported, so a suspicion does not extend the wait.
+    let extends_wait = |_suspected: Harm| false;
+    since_deletion.awaits_routes(WatchLength::Full, now.since(served_at), now, extends_wait)
+}
+
+/// Returns the wait for a busy node of the wave that has not served enough requests without the
+/// plugin.
+pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+    if wave.kind != StepKind::Disable || watched_since(round.operation).is_none() {
+        return None;
+    }
+    wave.verified_nodes().find_map(|(node, entry)| {
+        let traffic = NodeTraffic::of(round.fleet, node)?;
+        let dropped_at = entry.finished_at?;
+        is_watch_open(&traffic, entry.dispatched_at?, dropped_at, round.now)
+            .then(|| waiting_on_traffic(round, node, dropped_at))
+    })
+}
+
+/// Whether the removal still waits for traffic on this node. The change began at `changed_at`, and
+/// all workers of the node have it from `served_at` on.
+fn is_watch_open(
+    traffic: &NodeTraffic<'_>,
+    changed_at: Timestamp,
+    served_at: Timestamp,
+    now: Timestamp,
+) -> bool {
+    let is_overdue = now >= served_at.plus_ms(WATCH_MS);
+    // The node's reports must cover enough time or enough requests.
+    let has_seen_enough = traffic.history.until >= served_at.plus_ms(BRIEF_WATCH_MS)
+        || traffic.history.since(served_at).requests >= WATCH_REQUESTS;
+    traffic.is_busy(changed_at, now) && !is_overdue && !has_seen_enough
+}
+
+fn waiting_on_traffic(round: &PlanningRound<'_>, node: &NodeId, since: Timestamp) -> WaitingOn {
+    let plugin = &round.operation.plugin;
+    WaitingOn {
+        node: Some(node.clone()),
+        reason: Code::WATCHING_TRAFFIC,
+        message: format!("watching what clients get without {plugin}"),
+        since,
+    }
+}

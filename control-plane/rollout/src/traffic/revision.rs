@@ -1,0 +1,369 @@
+//! Watches the traffic after a *revision*: a change of a group's plugin configurations.
+//!
+//! ```text
+//! changed_at         written_at                     served_at
+//!     [ a node writes ][ workers pick the revision up ][ enough requests or time ]
+//! ```
+//!
+//! Clear harm ends the watch at once, and the leader then undoes the revision. More 4xx and slower
+//! answers are often what a configuration is for, so they are only reported.
+//!
+//! A revision reaches all nodes at once, so each node is compared only with its own traffic before
+//! the change, its *baseline*. Only *busy* nodes, which get requests, are waited for. Harm is
+//! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
+
+use kctl_core::state::configs::{ConfigRevision, WatchOutcome};
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::TrafficCheck;
+use kctl_shared::codes::Code;
+use kctl_shared::name::GroupName;
+use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+
+use super::judged_node::JudgedNode;
+use super::node_traffic::{NodeChange, NodeTraffic};
+use super::summary;
+use super::verdict::change::Change;
+use super::verdict::finding::{self, Finding, Harm};
+use super::verdict::{self};
+use super::watch::{BRIEF_WATCH_MS, WatchLength};
+use crate::fleet::{Fleet, Liveness};
+use crate::propagation::check_propagation;
+use crate::waiting::WaitingOn;
+use crate::{database, route_watches};
+
+/// The start of the writing is not recorded, and may be long after the request. So assume that it
+/// began at most this long before `written_at`.
+const MAX_WRITING_MS: u64 = 30_000;
+/// A watch waits at most this long for a node's database.
+const MAX_OUTAGE_MS: u64 = 300_000;
+
+/// Whether a watch goes on, and why, or how it has ended.
+pub(crate) enum Progress {
+    Open(WaitingOn),
+    Over(WatchOutcome),
+}
+
+/// Decides whether the revision's watch goes on. Returns `None` unless Kong has the revision and
+/// its watch has no outcome yet.
+pub(crate) fn evaluate_watch(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    group: &GroupName,
+    revision: &ConfigRevision,
+) -> Option<Progress> {
+    let record = revision
+        .watch
+        .as_ref()
+        .filter(|watch| watch.outcome.is_none())?;
+    let written_at = record.written_at?;
+    let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
+
+    let nodes = NodeTraffic::of_serving_nodes(state, fleet, group);
+    let busy_nodes = nodes
+        .iter()
+        .filter(|node| node.is_busy(changed_at, now))
+        .copied()
+        .collect();
+    let watch = OpenWatch {
+        state,
+        fleet,
+        now,
+        group,
+        key: route_watches::revision_key(group, revision),
+        has_routes: !record.scopes.is_empty(),
+        check: record.check,
+        changed_at,
+        written_at,
+        busy_nodes,
+    };
+
+    let judged_nodes = watch.judge_nodes(nodes);
+    if let Some(harm) = watch.find_harm_to_undo(&judged_nodes, revision) {
+        return Some(Progress::Over(WatchOutcome {
+            harm: Some(harm),
+            ..WatchOutcome::default()
+        }));
+    }
+
+    let waiting = watch
+        .check_nodes_reported()
+        .or_else(|| watch.check_database())
+        .or_else(|| watch.check_served())
+        .or_else(|| watch.check_enough_traffic(&judged_nodes))
+        .or_else(|| watch.check_routes(&judged_nodes));
+    Some(match waiting {
+        Some(waiting) => Progress::Open(waiting),
+        None => Progress::Over(watch.conclude(&judged_nodes)),
+    })
+}
+
+/// The facts about a watch without an outcome. Each `check_` method returns a reason to wait, if
+/// any.
+struct OpenWatch<'a> {
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    now: Timestamp,
+    group: &'a GroupName,
+    /// Agents report the revision's routes under this key, if it `has_routes`.
+    key: String,
+    has_routes: bool,
+    /// Whether harm is ignored, only reported, or undoes the revision.
+    check: TrafficCheck,
+    changed_at: Timestamp,
+    written_at: Timestamp,
+    /// The nodes on which the revision meets traffic.
+    busy_nodes: Vec<NodeTraffic<'a>>,
+}
+
+impl<'a> OpenWatch<'a> {
+    fn judge_nodes(&self, nodes: Vec<NodeTraffic<'a>>) -> Vec<JudgedNode<'a>> {
+        if self.check == TrafficCheck::Off {
+            return Vec::new();
+        }
+        nodes
+            .into_iter()
+            .map(|node| self.judge_node(node))
+            .collect()
+    }
+
+    /// Judges the node twice: by all answers since the change, and by only those since every worker
+    /// has the revision. The first sample is larger, but workers without the revision dilute a rise
+    /// in it.
+    fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
+        let changed_at = self.changed_at;
+        let node_served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
+        let change = NodeChange {
+            group: self.group,
+            key: &self.key,
+            changed_at,
+            served_at: node_served_at,
+        };
+        // This first judgement counts the node's answers from `changed_at` on. All nodes get a
+        // revision at once, so there are no unchanged peers to compare with.
+        let mut judged = traffic.judge(self.state, change, &[]);
+
+        // The second judgement compares the answers before `at` with those since `from`.
+        let baseline_end = find_baseline_end(&traffic, changed_at);
+        judged.findings.extend(verdict::judge(Change {
+            node: traffic.history,
+            at: baseline_end,
+            from: node_served_at.max(baseline_end),
+            peers: &[],
+        }));
+
+        drop_superseded_findings(&mut judged.findings);
+        judged
+    }
+
+    fn find_harm_to_undo(
+        &self,
+        nodes: &[JudgedNode<'_>],
+        revision: &ConfigRevision,
+    ) -> Option<Failure> {
+        if self.check != TrafficCheck::Enforce {
+            return None;
+        }
+        nodes.iter().find_map(|node| {
+            let finding = node
+                .findings
+                .iter()
+                .find(|finding| finding.is_clear() && causes_undo(finding.harm))?;
+            let log_quote = node.traffic.quote_log(self.changed_at, |line| {
+                revision.plugins.contains(&line.plugin)
+            });
+            let message = format!("{}: {}{log_quote}", node.traffic.node, finding.figures);
+            Some(Failure::new(finding.harm.code(), message))
+        })
+    }
+
+    /// Waits for the nodes' first reports after an election. Without them, a new leader does not
+    /// know whether there is traffic.
+    fn check_nodes_reported(&self) -> Option<WaitingOn> {
+        if self.now.since(self.fleet.leader_since) >= WATCH_MS {
+            return None;
+        }
+        let is_report_missing = self
+            .state
+            .nodes_of(self.group)
+            .any(|(node, _)| self.fleet.liveness(node, self.now) == Liveness::Unknown);
+        is_report_missing
+            .then(|| self.waiting_on(Code::IN_PROGRESS, "the nodes are about to report".into()))
+    }
+
+    /// A node gets the revision from its database, so the watch waits during an outage.
+    fn check_database(&self) -> Option<WaitingOn> {
+        let outage = self.find_outage()?;
+        // The limit counts from the write, or from the start of an outage that is older.
+        let counted_from = outage.since.min(self.written_at);
+        (self.now.since(counted_from) < MAX_OUTAGE_MS).then_some(outage)
+    }
+
+    /// Waits until the workers of the busy nodes have the revision, and then those of idle nodes.
+    fn check_served(&self) -> Option<WaitingOn> {
+        if self.now < self.group_served_at() {
+            let seconds = self.config_delay_ms().div_ceil(1000);
+            let message = format!("up to {seconds} s until every node serves the revision");
+            return Some(self.waiting_on(Code::WATCHING_TRAFFIC, message));
+        }
+        // Idle nodes, too, need time to learn what one node has written to their database.
+        let configs = &self.state.groups.get(self.group)?.configs;
+        let writer = configs.applier.as_ref().map(|(node, _)| node);
+        check_propagation(
+            self.state,
+            self.fleet,
+            self.now,
+            self.group,
+            writer,
+            self.written_at,
+        )
+    }
+
+    /// Waits for at most [`WATCH_MS`] after `served_at`. Unless harm is suspected, the wait ends
+    /// earlier: once the busy nodes have served enough requests, or have served for long enough.
+    fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+        let served_at = self.group_served_at();
+        let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);
+        if self.check == TrafficCheck::Off || self.busy_nodes.is_empty() || is_overdue {
+            return None;
+        }
+
+        let is_harm_suspected = nodes
+            .iter()
+            .flat_map(|node| &node.findings)
+            .any(Finding::is_suspected);
+        let has_seen_enough =
+            self.has_watched_long_enough(served_at) || self.has_enough_requests(served_at);
+        if has_seen_enough && !is_harm_suspected {
+            return None;
+        }
+        Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+    }
+
+    /// Whether the reports of all busy nodes reach to the end of the watch.
+    fn has_watched_long_enough(&self, served_at: Timestamp) -> bool {
+        // Most workers had the revision well before `served_at`, so the delay counts as watched
+        // time.
+        let remaining_ms = WATCH_MS
+            .saturating_sub(self.config_delay_ms())
+            .max(BRIEF_WATCH_MS);
+        let end = served_at.plus_ms(remaining_ms);
+        self.busy_nodes.iter().all(|node| node.history.until >= end)
+    }
+
+    fn has_enough_requests(&self, served_at: Timestamp) -> bool {
+        let requests: u64 = self
+            .busy_nodes
+            .iter()
+            .map(|node| node.history.since(served_at).requests)
+            .sum();
+        requests >= WATCH_REQUESTS
+    }
+
+    /// Waits for the requests that are coming on the revision's routes, but only if harm could
+    /// still undo the revision.
+    fn check_routes(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+        if self.check != TrafficCheck::Enforce || !self.has_routes {
+            return None;
+        }
+        let watched_ms = self.now.since(self.group_served_at());
+        let is_open = nodes
+            .iter()
+            .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, causes_undo));
+        let seconds = ROUTE_WATCH_MS / 1000;
+        let message = format!("watching what clients get on its routes, for at most {seconds} s");
+        is_open.then(|| self.waiting_on(Code::WATCHING_TRAFFIC, message))
+    }
+
+    /// Builds the outcome of a watch that found no reason to undo the revision.
+    fn conclude(&self, nodes: &[JudgedNode<'_>]) -> WatchOutcome {
+        let mut description = match self.check {
+            TrafficCheck::Off => summary::UNCHECKED.to_owned(),
+            TrafficCheck::Report | TrafficCheck::Enforce => {
+                summary::describe_group_change(self.state, self.fleet, self.group, nodes)
+            }
+        };
+        if let Some(outage) = self.find_outage()
+            && let Some(node) = outage.node
+        {
+            description += &format!("; not checked on {node}: {}", outage.message);
+        }
+        let is_worse = nodes
+            .iter()
+            .flat_map(|node| &node.findings)
+            .any(Finding::is_clear);
+        WatchOutcome {
+            checked: description,
+            is_worse,
+            ..WatchOutcome::default()
+        }
+    }
+
+    fn find_outage(&self) -> Option<WaitingOn> {
+        self.busy_nodes
+            .iter()
+            .find_map(|traffic| database::check_outage(self.fleet, traffic.node, self.now))
+    }
+
+    /// When all workers of the busy nodes have the revision. The delay starts over after an outage
+    /// of the database.
+    fn group_served_at(&self) -> Timestamp {
+        // The later of the write and the last time that a node lost or regained its database.
+        let readable_at = self
+            .busy_nodes
+            .iter()
+            .filter_map(|traffic| self.fleet.reports.get(traffic.node))
+            .map(|report| report.database_changed_at)
+            .fold(self.written_at, Timestamp::max);
+        let outage_deadline = self.written_at.plus_ms(MAX_OUTAGE_MS);
+        readable_at
+            .min(outage_deadline)
+            .plus_ms(self.config_delay_ms())
+    }
+
+    /// How long the slowest busy node takes to use a configuration that is in its database.
+    fn config_delay_ms(&self) -> u64 {
+        self.busy_nodes
+            .iter()
+            .map(|node| node.report.config_delay_ms)
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn waiting_on(&self, reason: Code, message: String) -> WaitingOn {
+        WaitingOn {
+            node: None,
+            reason,
+            message,
+            since: self.written_at,
+        }
+    }
+}
+
+/// Sorts by harm, the most certain finding first. If that one is clear, the others of its harm go.
+fn drop_superseded_findings(findings: &mut Vec<Finding>) {
+    finding::sort_findings(findings);
+    findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
+}
+
+/// Finds the end of the timeline slice in which the change happened.
+///
+/// A node reports its traffic as a timeline of *slices*, each with the counts of one period. Only a
+/// reload forces a boundary between slices, and a revision needs none. So the change falls inside a
+/// slice, and a baseline that ended at `changed_at` would lose all of that slice.
+fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timestamp {
+    // The slices come newest first.
+    for (span, _) in traffic.history.spans() {
+        if span.start < changed_at {
+            return span.end.max(changed_at);
+        }
+    }
+    changed_at
+}
+
+fn causes_undo(harm: Harm) -> bool {
+    matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
+}

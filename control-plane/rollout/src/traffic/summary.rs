@@ -1,0 +1,202 @@
+//! Words the sentence that tells the user what was checked on traffic, and what could not be.
+//!
+//! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed".
+//! When a *wave* (a batch of nodes that change together) is over, the leader appends the
+//! sentence to the wave's summary. It covers all waves so far.
+//!
+//! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
+//! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
+
+mod measurements;
+mod routes;
+mod watches;
+
+use kctl_core::state::model::ClusterState;
+use kctl_core::state::operation::{Operation, OperationKind, Step, StepKind};
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::evidence::format_latency;
+use kctl_shared::level::Level;
+use kctl_shared::name::GroupName;
+use kctl_shared::plural::count;
+use kctl_shared::timeline::Counts;
+
+use super::judged_node::JudgedNode;
+use super::node_traffic::NodeTraffic;
+use super::release::{ChangedNode, ReleaseTraffic};
+use super::removal;
+use super::verdict::finding::Harm;
+use crate::fleet::Fleet;
+use crate::older_releases;
+use crate::round::PlanningRound;
+use measurements::{
+    UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
+    describe_unreadable_logs,
+};
+use routes::RouteCoverage;
+
+const NO_LUA_ERRORS: &str = "no Lua errors";
+pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
+pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
+
+/// The sentence of the operation's latest wave; empty before the first one.
+pub fn latest(operation: &Operation) -> &str {
+    operation
+        .steps
+        .iter()
+        .rev()
+        .find_map(of_step)
+        .unwrap_or_default()
+}
+
+/// The sentence of a finished step, if it has one. Below level 5, only its summary has it.
+pub fn of_step(step: &Step) -> Option<&str> {
+    step.checked
+        .as_deref()
+        .or_else(|| older_releases::parse_checked(&step.summary))
+}
+
+/// Words the sentence for `step`, if its kind has one.
+pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<String> {
+    match step.kind {
+        StepKind::Enable => Some(watches::describe_release(round, step)),
+        StepKind::Disable => Some(describe_removal(round)),
+        // The rollback of a removal has no new release whose harm could be described.
+        StepKind::Restore if round.operation.kind != OperationKind::Remove => {
+            describe_rollback(round)
+        }
+        _ => None,
+    }
+}
+
+fn describe_removal(round: &PlanningRound<'_>) -> String {
+    match removal::watched_since(round.operation) {
+        Some(changed_at) => {
+            let nodes = removal::judge_nodes(round, changed_at);
+            describe_group_change(round.state, round.fleet, &round.operation.group, &nodes)
+        }
+        // The traffic was not watched: either the cluster cannot do so, or the user declined.
+        None if round.state.feature_level < Level::FOUR => OLDER_MEMBER.to_owned(),
+        None => UNCHECKED.to_owned(),
+    }
+}
+
+/// Describes a change that reached all nodes of the group at once: a removal, or a change of plugin
+/// configurations.
+pub(super) fn describe_group_change(
+    state: &ClusterState,
+    fleet: &Fleet,
+    group: &GroupName,
+    nodes: &[JudgedNode<'_>],
+) -> String {
+    let total: Counts = nodes
+        .iter()
+        .map(|node| node.traffic.history.since(node.changed_at))
+        .sum();
+    let unreadable_logs: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| UnreadableLog::of(node.traffic.node, node.traffic.report))
+        .collect();
+    let unmeasured_nodes: Vec<_> = state
+        .staying_nodes_of(group)
+        .filter(|(node, _)| NodeTraffic::of(fleet, node).is_none())
+        .map(|(node, _)| node.as_str())
+        .collect();
+
+    let routes = RouteCoverage::collect(state, nodes);
+    let mut clauses = match &routes {
+        // Without any request, "no traffic seen" below says this already.
+        Some(routes) if routes.is_unvisited() && total.requests > 0 => {
+            vec![format!("no request seen on {}", routes.name_routes())]
+        }
+        Some(routes) => routes.describe_requests(),
+        None => Vec::new(),
+    };
+    let requests = describe_all_requests(total.requests, &clauses);
+    let has_readable_log = unreadable_logs.len() < nodes.len();
+    clauses.push(match total.lua_errors {
+        0 if total.requests == 0 => "no traffic seen".to_owned(),
+        // Without a readable error log, a count of 0 does not show that there were no errors.
+        0 if !has_readable_log => requests,
+        0 => format!("{requests}, {NO_LUA_ERRORS}"),
+        errors => format!("{requests}, {}", count(errors, "uncaught error")),
+    });
+    clauses.extend(describe_measurements(nodes, routes.as_ref()));
+    clauses.extend(describe_unknown_routes(nodes));
+    clauses.extend(describe_unreadable_logs(&unreadable_logs));
+    clauses.extend(describe_unmeasured(&unmeasured_nodes));
+    clauses.join("; ")
+}
+
+/// Words the requests of whole nodes: "250 requests". After clauses about the requests on some
+/// routes, it is "250 requests in all".
+fn describe_all_requests(requests: u64, route_clauses: &[String]) -> String {
+    let scope = if route_clauses.is_empty() {
+        ""
+    } else {
+        " in all"
+    };
+    format!("{}{scope}", count(requests, "request"))
+}
+
+/// Describes all the harm that a release did until it was rolled back, such as "88 answers with 5xx
+/// in 4.4 s on kong-1". Returns `None` if the rollback had another cause.
+fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
+    let operation = round.operation;
+    let code = &operation.error.as_ref()?.code;
+    let changed_nodes = ReleaseTraffic::of_round(round).changed;
+    if changed_nodes.is_empty() {
+        return None;
+    }
+
+    let mut total = Counts::default();
+    let mut release_errors = 0;
+    let mut longest_ms = 0;
+    for ChangedNode { traffic, loaded_at } in changed_nodes.values() {
+        total += traffic.history.since(*loaded_at);
+        release_errors += traffic
+            .report
+            .errors
+            .iter()
+            .filter(|error| error.release == Some(operation.release))
+            .map(|error| error.count)
+            .sum::<u64>();
+        // Reloads are listed newest first, and the newest one has rolled the release back.
+        let restored_at = traffic.history.reloads().next().unwrap_or_default();
+        longest_ms = longest_ms.max(restored_at.since(*loaded_at));
+    }
+
+    let harm = quantify_harm(code, total, release_errors)?;
+    let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
+    Some(format!(
+        "{harm} in {} on {}",
+        format_latency(longest_ms),
+        join_names(&nodes)
+    ))
+}
+
+/// Words the amount of the harm that has this `code`. Returns `None` for any other failure.
+fn quantify_harm(code: &Code, total: Counts, release_errors: u64) -> Option<String> {
+    let harm = if *code == Harm::Throws.code() {
+        // A release without errors of its own has made other plugins throw.
+        let errors = if release_errors > 0 {
+            release_errors
+        } else {
+            total.lua_errors
+        };
+        count(errors, "error")
+    } else if *code == Harm::Crashes.code() {
+        count(total.crashes, "crashed worker")
+    } else if *code == Harm::ServerErrors.code() {
+        format!("{} with 5xx", count(total.server_errors, "answer"))
+    } else if *code == Harm::Rejections.code() {
+        format!("{} with 4xx", count(total.client_errors, "answer"))
+    } else if *code == Harm::Admissions.code() {
+        "requests let through".to_owned()
+    } else if *code == Harm::Slowness.code() {
+        "slow answers".to_owned()
+    } else {
+        return None;
+    };
+    Some(harm)
+}

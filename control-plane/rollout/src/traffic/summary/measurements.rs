@@ -1,0 +1,200 @@
+//! The clauses of a traffic summary that all kinds of change share: what got worse without stopping
+//! the change, and what the nodes could not measure.
+//!
+//! A *finding* is one kind of harm on one node. It is only *suspected* while there are too few
+//! requests to tell. The *baseline* is the node's traffic before the change, and *answers* are the
+//! requests whose status code is known.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::attention::join_names;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural;
+use kctl_shared::timeline::Counts;
+use kctl_shared::traffic::TrafficReport;
+
+use super::routes::{RouteCoverage, is_worth_reporting};
+use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::later;
+use crate::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
+use crate::traffic::verdict::finding::Harm;
+
+/// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
+pub(super) fn describe_measurements(
+    nodes: &[JudgedNode<'_>],
+    routes: Option<&RouteCoverage<'_>>,
+) -> Vec<String> {
+    let mut clauses = Vec::new();
+
+    // The first node with a kind of harm stands for all others.
+    let mut reported_codes = BTreeSet::new();
+    for node in nodes {
+        for finding in &node.findings {
+            if is_worth_reporting(finding) && reported_codes.insert(finding.harm.code()) {
+                clauses.push(format!("on {} {}", node.traffic.node, finding.figures));
+            }
+        }
+    }
+
+    if !reported_codes.contains(&Harm::ServerErrors.code()) {
+        clauses.extend(describe_server_errors_without_rise(nodes));
+    }
+    clauses.extend(nodes.iter().find_map(describe_memory_growth));
+    clauses.extend(describe_gaps(nodes));
+    clauses.extend(routes.and_then(RouteCoverage::describe_missing_times));
+    clauses
+}
+
+fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<String> {
+    let total: Counts = nodes
+        .iter()
+        .map(|node| node.traffic.history.since(node.changed_at))
+        .sum();
+    let errors = total.server_errors;
+    if errors == 0 {
+        return None;
+    }
+    let answers = plural::count(total.answers(), "answer");
+    let were = plural::verb(errors, "were");
+    Some(format!("{errors} of {answers} {were} 5xx, no clear rise"))
+}
+
+fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
+    let growth = later::describe_growth(node.traffic.history.find_memory_growth()?);
+    Some(format!("on {} {growth}", node.traffic.node))
+}
+
+/// A check that a node's measurements did not allow.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Gap<'a> {
+    effect: &'static str,
+    cause: &'a str,
+}
+
+/// Describes each gap once, with all nodes that have it.
+fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
+    let mut nodes_by_gap: BTreeMap<Gap<'_>, Vec<&str>> = BTreeMap::new();
+    for node in nodes {
+        for gap in find_gaps(node) {
+            nodes_by_gap
+                .entry(gap)
+                .or_default()
+                .push(node.traffic.node.as_str());
+        }
+    }
+    nodes_by_gap
+        .iter()
+        .map(|(gap, nodes)| format!("{} on {} ({})", gap.effect, join_names(nodes), gap.cause))
+        .collect()
+}
+
+fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
+    let since_change = node.traffic.history.since(node.changed_at);
+    if since_change.requests == 0 {
+        return Vec::new();
+    }
+    let baseline = change::measure_baseline(node.traffic.history, node.changed_at);
+
+    let mut gaps = Vec::new();
+    if since_change.outage_ms > 0 {
+        gaps.push(Gap {
+            effect: "some requests not checked",
+            cause: "the database was unreachable",
+        });
+    }
+    if !node.has_statuses() {
+        gaps.push(Gap {
+            effect: "status codes not measured",
+            cause: explain_missing_statuses(node.traffic.report),
+        });
+    }
+    if !has_status_polls(since_change, baseline) && !has_logged_times(node) {
+        gaps.push(Gap {
+            effect: "time not measured",
+            cause: "no Status or Admin API",
+        });
+    }
+    if baseline.requests < MIN_BASELINE_ANSWERS {
+        gaps.push(Gap {
+            effect: "4xx and time not compared",
+            cause: "no requests before",
+        });
+    }
+    gaps
+}
+
+fn explain_missing_statuses(report: &TrafficReport) -> &str {
+    match report.blind_spots.statuses.as_deref() {
+        Some(cause) => cause,
+        None if report.are_statuses_delayed => "they have not arrived yet",
+        None => "no readable access log",
+    }
+}
+
+/// Whether the agent polls Kong's Status or Admin API, from which latency is estimated. Any poll
+/// proves that: one that was answered (`readings`), or one that had to wait (`waited_ms`).
+fn has_status_polls(since_change: Counts, baseline: Counts) -> bool {
+    since_change.readings > 0 || since_change.waited_ms > 0 || baseline.readings > 0
+}
+
+/// Whether the access log has the duration of any request since the change.
+fn has_logged_times(node: &JudgedNode<'_>) -> bool {
+    node.routes.is_some_and(|routes| {
+        let changed_at_by_node_clock = routes.node_time(node.changed_at);
+        let answers_with_duration = routes.all.since(changed_at_by_node_clock).timed;
+        answers_with_duration > 0
+    })
+}
+
+/// Names the nodes that cannot tell which route each answer belongs to, with the first one's cause.
+pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String> {
+    let blind_nodes: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.count_requests() > 0 && node.has_statuses() && !node.counts_by_route())
+        .collect();
+    let routes = blind_nodes.first()?.routes;
+    let why_unknown = routes.and_then(|routes| routes.watched.unknown.as_deref());
+    let names: Vec<_> = blind_nodes
+        .iter()
+        .map(|node| node.traffic.node.as_str())
+        .collect();
+    Some(format!(
+        "routes not told apart on {} ({})",
+        join_names(&names),
+        why_unknown.unwrap_or("no figures from the agent")
+    ))
+}
+
+/// Names the nodes whose agents sent no traffic figures, if there are any.
+pub(super) fn describe_unmeasured(nodes: &[&str]) -> Option<String> {
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "answers, time and crashes not measured on {} (no figures from the agent)",
+        join_names(nodes)
+    ))
+}
+
+/// A node whose agent cannot read Kong's error log.
+pub(super) struct UnreadableLog<'a> {
+    node: &'a NodeId,
+    reason: &'a str,
+}
+
+impl<'a> UnreadableLog<'a> {
+    pub fn of(node: &'a NodeId, report: &'a TrafficReport) -> Option<Self> {
+        let reason = report.unreadable.as_deref()?;
+        Some(Self { node, reason })
+    }
+}
+
+/// Names the nodes, with the reason of the first one.
+pub(super) fn describe_unreadable_logs(logs: &[UnreadableLog<'_>]) -> Option<String> {
+    let reason = logs.first()?.reason;
+    let nodes: Vec<_> = logs.iter().map(|log| log.node.as_str()).collect();
+    Some(format!(
+        "cannot read the error log on {} ({reason})",
+        join_names(&nodes)
+    ))
+}

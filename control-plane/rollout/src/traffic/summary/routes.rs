@@ -1,0 +1,291 @@
+//! The clauses of a traffic summary about the routes of a change, such as "41 requests on 2 of its
+//! 5 routes, served as before".
+//!
+//! A request is *certain* if the change has surely affected it. For others that may depend on a
+//! host, header or consumer that the log does not show, and the summary counts them separately.
+//!
+//! A *finding* is harm that the verdict on traffic has seen or suspects. A label is *ambiguous* if
+//! it stands for several routes that the access log cannot tell apart.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::model::ClusterState;
+use kctl_shared::attention::join_names;
+use kctl_shared::plural::count;
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
+use kctl_shared::statistics::{Share, Significance};
+
+use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::verdict::finding::{Finding, Harm};
+use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes};
+
+/// The figures of all nodes that count by route.
+#[derive(Default)]
+pub(super) struct RouteCoverage<'a> {
+    route_count: u32,
+    /// The certain requests since the change, including those of routes that a report omits.
+    certain_total: RouteCounts,
+    /// The reported routes that have had requests since the change.
+    visited: BTreeMap<RouteKey, VisitedRoute<'a>>,
+    /// Some agent has more routes than its report can list.
+    omits_routes: bool,
+    /// Some node has had requests without counting them by route.
+    has_blind_node: bool,
+    has_findings: bool,
+    /// The routes that had steady requests before the change, with their names. If one of them has
+    /// no answer since, its requests may hang: the access log shows only those that have ended.
+    steady_routes: BTreeMap<RouteKey, &'a str>,
+    /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
+    pub may_lack_requests: bool,
+    /// Why an access log lacks the requests' hosts.
+    missing_hosts: Option<&'a str>,
+    /// Why an access log lacks the requests' durations.
+    missing_times: Option<&'a str>,
+}
+
+struct VisitedRoute<'a> {
+    label: &'a RouteLabel,
+    before: RouteCounts,
+    since: RouteCounts,
+}
+
+impl<'a> RouteCoverage<'a> {
+    /// Returns `None` unless some node knows routes of the change.
+    pub fn collect(state: &ClusterState, nodes: &[JudgedNode<'a>]) -> Option<Self> {
+        let mut coverage = Self::default();
+        for node in nodes {
+            coverage.has_findings |= node.findings.iter().any(is_worth_reporting);
+            coverage.has_blind_node |= node.count_requests() > 0 && !node.counts_by_route();
+            if let Some(routes) = node.routes {
+                coverage.add_node(state, node, routes);
+            }
+        }
+        (coverage.route_count > 0).then_some(coverage)
+    }
+
+    fn add_node(&mut self, state: &ClusterState, node: &JudgedNode<'a>, routes: NodeRoutes<'a>) {
+        let watched = routes.watched;
+        // From `served_at` on, all workers have the change. The series use the node's clock.
+        let start = routes.node_time(node.served_at);
+        self.route_count = self.route_count.max(watched.route_count);
+        self.certain_total += watched.total.since(start);
+        self.omits_routes |= watched.omits_routes;
+
+        self.may_lack_requests |= routes.report.are_statuses_delayed;
+        // A route's silence means something only if the node has answered other requests.
+        if routes.all.since(start).answers() > 0 {
+            let elapsed_ms = routes.measured_at.since(node.served_at);
+            let steady_routes = node.list_steady_routes(elapsed_ms);
+            self.steady_routes
+                .extend(steady_routes.map(|(key, route)| (*key, route.label.name.as_str())));
+        }
+
+        let blind_spots = &routes.report.blind_spots;
+        self.missing_hosts = self.missing_hosts.or(blind_spots.hosts.as_deref());
+        self.missing_times = self.missing_times.or(blind_spots.times.as_deref());
+
+        self.add_visited_routes(state, node, routes);
+    }
+
+    fn add_visited_routes(
+        &mut self,
+        state: &ClusterState,
+        node: &JudgedNode<'a>,
+        routes: NodeRoutes<'a>,
+    ) {
+        let start = routes.node_time(node.served_at);
+        // Periods in which an earlier, reverted change was in effect are no baseline.
+        let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
+        for (key, route) in &routes.watched.listed {
+            let since = route.series.since(start);
+            if since.answers() == 0 {
+                continue;
+            }
+            let visited = self.visited.entry(*key).or_insert(VisitedRoute {
+                label: &route.label,
+                before: RouteCounts::default(),
+                since: RouteCounts::default(),
+            });
+            visited.before += routes.measure_past(*key, node.changed_at, &reverted);
+            visited.since += since;
+        }
+    }
+
+    pub fn has_certain_requests(&self) -> bool {
+        self.certain_total.answers() > 0
+    }
+
+    /// Whether the routes have surely had no request. A silent steady route may have hanging ones.
+    pub fn is_unvisited(&self) -> bool {
+        self.visited.is_empty()
+            && self.steady_routes.is_empty()
+            && !self.has_certain_requests()
+            && !self.has_blind_node
+    }
+
+    /// "its route", "its 5 routes".
+    pub fn name_routes(&self) -> String {
+        match self.route_count {
+            1 => "its route".to_owned(),
+            routes => format!("its {routes} routes"),
+        }
+    }
+
+    /// Describes the certain requests, and then the other ones.
+    pub fn describe_requests(&self) -> Vec<String> {
+        let mut clauses = Vec::new();
+        if self.has_certain_requests() {
+            let requests = count(self.certain_total.answers(), "request");
+            let mut clause = format!("{requests} on {}", self.name_visited_routes());
+            if let Some(outcome) = self.describe_outcome() {
+                clause += &format!(", {outcome}");
+            }
+            clauses.push(clause);
+        }
+
+        if let Some(name) = self.find_silent_route() {
+            clauses.push(format!(
+                "route {name} had steady requests before, and no answer since"
+            ));
+        }
+
+        clauses.extend(self.describe_uncertain_requests());
+        clauses
+    }
+
+    fn describe_uncertain_requests(&self) -> Option<String> {
+        let requests: u64 = self
+            .visited
+            .values()
+            .filter(|route| !route.label.is_certain)
+            .map(|route| route.since.answers())
+            .sum();
+        if requests == 0 {
+            return None;
+        }
+        let requests = count(requests, "request");
+        let cause = self
+            .missing_hosts
+            .unwrap_or("that depends on headers or consumers");
+        Some(format!(
+            "cannot tell whether it applies to {requests} ({cause})"
+        ))
+    }
+
+    fn find_silent_route(&self) -> Option<&'a str> {
+        self.steady_routes
+            .iter()
+            .find(|(key, _)| !self.visited.contains_key(key))
+            .map(|(_, name)| *name)
+    }
+
+    fn certain_routes(&self) -> impl Iterator<Item = &VisitedRoute<'a>> {
+        self.visited.values().filter(|route| route.label.is_certain)
+    }
+
+    fn name_visited_routes(&self) -> String {
+        let routes = self.name_routes();
+        let distinct = self
+            .certain_routes()
+            .filter(|route| !route.label.is_ambiguous)
+            .count();
+        let is_exact = !self.omits_routes && distinct == self.certain_routes().count();
+        // There were certain requests, so at least one route had some, even if none can be named.
+        match distinct.max(1) {
+            visited if visited >= self.route_count as usize => routes,
+            visited if is_exact => format!("{visited} of {routes}"),
+            visited => format!("at least {visited} of {routes}"),
+        }
+    }
+
+    /// Says how the certain requests were served. `None` if a finding or a silent route says more.
+    fn describe_outcome(&self) -> Option<String> {
+        if self.has_findings || self.find_silent_route().is_some() {
+            return None;
+        }
+        let since = self.certain_total;
+        let errors = u64::from(since.client_errors) + u64::from(since.server_errors);
+        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
+        let has_new_errors = self.certain_routes().any(VisitedRoute::has_new_errors);
+        Some(if before.answers() == 0 {
+            format!("{errors} with 4xx or 5xx, none before to compare with")
+        } else if has_new_errors || self.have_errors_risen(before) {
+            // There are more errors, but too few for a finding.
+            format!("{errors} with 4xx or 5xx, no clear rise")
+        } else if self.certain_routes().any(VisitedRoute::has_improved) {
+            "with more successes than before".to_owned()
+        } else if since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
+            // Rare denials (401 and 403) may be missing by chance, or because the release lets
+            // everybody in. So only state the numbers.
+            format!(
+                "none denied ({} of {} before)",
+                before.denials,
+                before.answers()
+            )
+        } else if since.successes == 0 {
+            // Such requests may have ended before they reached the plugin's work.
+            "without a success, as before".to_owned()
+        } else {
+            "served as before".to_owned()
+        })
+    }
+
+    /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
+    fn have_errors_risen(&self, before: RouteCounts) -> bool {
+        // Only reported routes have a `before`, so `certain_total` is not comparable with it.
+        let since: RouteCounts = self.certain_routes().map(|route| route.since).sum();
+        let has_risen = |errors_since: u32, errors_before: u32| {
+            let base = Share::new(errors_before.into(), before.answers());
+            let min_rise = 0.0;
+            Share::new(errors_since.into(), since.answers()).exceeds(
+                base,
+                min_rise,
+                Significance::Weak,
+            )
+        };
+        has_risen(since.client_errors, before.client_errors)
+            || has_risen(since.server_errors, before.server_errors)
+    }
+
+    /// Names the routes on which a slow release would go unnoticed.
+    pub fn describe_missing_times(&self) -> Option<String> {
+        let cause = self.missing_times?;
+        let untimed = self
+            .visited
+            .values()
+            .filter(|route| u64::from(route.since.timed) < route.since.answers());
+        let mut names: Vec<_> = untimed.map(|route| route.label.name.as_str()).collect();
+        names.sort_unstable();
+        let routes = match names.len() {
+            0 => return None,
+            1 => format!("route {}", names[0]),
+            2 | 3 => format!("routes {}", join_names(&names)),
+            _ => "these routes".to_owned(),
+        };
+        Some(format!("time of {routes} not measured ({cause})"))
+    }
+}
+
+impl VisitedRoute<'_> {
+    /// Whether it has 5xx, or at least a quarter (`DRASTIC`) of 4xx, and had none before.
+    fn has_new_errors(&self) -> bool {
+        let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
+        (self.before.server_errors == 0 && self.since.server_errors > 0)
+            || (self.before.client_errors == 0 && rejections.ratio() >= DRASTIC)
+    }
+
+    fn has_improved(&self) -> bool {
+        let since = Share::new(self.since.successes.into(), self.since.answers());
+        let before = Share::new(self.before.successes.into(), self.before.answers());
+        since.exceeds(before, DRASTIC, Significance::Strong)
+    }
+}
+
+pub(super) fn is_worth_reporting(finding: &Finding) -> bool {
+    // A node is always slow in the first moments after a reload. So mention suspected slowness only
+    // if the leader would wait for more requests on a route because of it.
+    if finding.harm == Harm::Slowness && finding.is_suspected() {
+        return finding.awaits_route();
+    }
+    true
+}

@@ -1,0 +1,165 @@
+//! Selects the part of a route's past that shows how it was served when the change came.
+//!
+//! A small route needs a long past, and much may have happened in it: a release that was rolled
+//! back, a new configuration, the start or the end of an outage.
+//!
+//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
+//! and the last. A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that
+//! has it. A *reverted* period is the time of a change that was rolled back or undone. The *G
+//! statistic* measures how unlikely it is that two shares differ only by chance.
+
+use std::ops::Range;
+
+use kctl_shared::routes::{RouteCounts, Span};
+use kctl_shared::statistics::Share;
+use kctl_shared::time::Timestamp;
+
+use super::symptom::Symptom;
+use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject, find_middle};
+use crate::traffic::verdict::change::BASELINE_MS;
+
+/// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
+const SUFFICIENT_ANSWERS: u64 = 100;
+/// A share has *turned* where its two sides differ by this much, and by this G statistic. One error
+/// after 60 successes is enough, because it may be the start of an outage.
+const MIN_TURN: f64 = 0.1;
+const MIN_TURN_G: f64 = 10.0;
+/// A reverted period includes the reloads around it, so it may reach a little into a good span. An
+/// overlap with only the first or last tenth of a span is ignored.
+const EDGE_DIVISOR: u64 = 10;
+
+/// Answers, and the time in which they came.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stretch {
+    pub counts: RouteCounts,
+    pub ms: u64,
+}
+
+impl Stretch {
+    pub fn successes_per_ms(self) -> f64 {
+        f64::from(self.counts.successes) / self.ms.max(1) as f64
+    }
+
+    pub fn sum(stretches: &[Self]) -> Self {
+        let mut sum = Self::default();
+        for stretch in stretches {
+            sum.counts += stretch.counts;
+            sum.ms = sum.ms.saturating_add(stretch.ms);
+        }
+        sum
+    }
+}
+
+/// Lists the stretches before the change at `at`, newest first. Skips the `reverted` periods,
+/// unless that leaves too few answers. `subject` is one route or a sum of routes. `at` and
+/// `reverted` are on the leader's clock, and spans are on the node's.
+pub(super) fn collect(
+    node: NodeRoutes<'_>,
+    subject: Subject,
+    at: Timestamp,
+    reverted: &[Range<Timestamp>],
+) -> Vec<Stretch> {
+    let change_on_node_clock = node.node_time(at);
+    let mut next_span_start = node.last_answer_before(at);
+    let mut past = Vec::new();
+    let mut total = Stretch::default();
+    for span in node.spans(subject).iter().rev() {
+        // A span that contains the change belongs to the side that has most of its time.
+        if find_middle(span) > change_on_node_clock {
+            continue;
+        }
+        // A stretch includes the idle time up to the next span.
+        let stretch = Stretch {
+            counts: span.counts,
+            ms: next_span_start.max(span.last).since(span.first),
+        };
+        next_span_start = span.first;
+        if was_reverted(node, span, reverted) {
+            continue;
+        }
+        past.push(stretch);
+        total = Stretch::sum(&[total, stretch]);
+        if total.ms >= BASELINE_MS && total.counts.answers() >= SUFFICIENT_ANSWERS {
+            break;
+        }
+    }
+    // The reverted change may have had nothing to do with this route, and any past is better than
+    // none.
+    if total.counts.answers() < MIN_ROUTE_ANSWERS && !reverted.is_empty() {
+        return collect(node, subject, at, &[]);
+    }
+    past
+}
+
+/// Whether the span, without its edges, overlaps one of the `reverted` periods.
+pub(super) fn was_reverted(
+    node: NodeRoutes<'_>,
+    span: &Span,
+    reverted: &[Range<Timestamp>],
+) -> bool {
+    let edge_ms = span.last.since(span.first) / EDGE_DIVISOR;
+    reverted.iter().any(|period| {
+        span.first.plus_ms(edge_ms) < node.node_time(period.end)
+            && span.last.minus_ms(edge_ms) >= node.node_time(period.start)
+    })
+}
+
+/// Shortens the past to the time since the symptom's share last turned, up or down.
+pub(super) fn cut_at_last_turn(mut past: &[Stretch], symptom: Symptom) -> &[Stretch] {
+    while let Some(newer_count) = find_clearest_turn(past, symptom) {
+        past = &past[..newer_count];
+    }
+    past
+}
+
+/// Whether the past since a turn has hits, but too few answers for its share to prove anything.
+pub(super) fn is_stray(since_turn: &[Stretch], symptom: Symptom) -> bool {
+    let share = symptom.share_in(Stretch::sum(since_turn).counts);
+    share.hits > 0 && share.total < MIN_ROUTE_ANSWERS
+}
+
+/// Returns how many stretches are newer than the turn.
+fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
+    let whole = symptom.share_in(Stretch::sum(past).counts);
+    let mut newer_counts = RouteCounts::default();
+    let mut clearest = None;
+    let mut highest_g = MIN_TURN_G;
+    // Try each border between two stretches.
+    let (_oldest, others) = past.split_last()?;
+    for (index, stretch) in others.iter().enumerate() {
+        newer_counts += stretch.counts;
+        let newer = symptom.share_in(newer_counts);
+        let older = Share::new(
+            whole.hits.saturating_sub(newer.hits),
+            whole.total - newer.total,
+        );
+        if newer.rise_over(older).abs() < MIN_TURN {
+            continue;
+        }
+        // A turn may be a rise or a fall, so test both directions.
+        let g = newer.g_statistic(older).max(older.g_statistic(newer));
+        if g >= highest_g {
+            highest_g = g;
+            clearest = Some(index + 1);
+        }
+    }
+    clearest
+}
+
+/// Sums the newer half of the answers, and the older half.
+pub(super) fn split_in_halves(past: &[Stretch]) -> (RouteCounts, RouteCounts) {
+    let half = Stretch::sum(past).counts.answers() / 2;
+    let mut newer = RouteCounts::default();
+    let mut older = RouteCounts::default();
+    for stretch in past {
+        // A stretch cannot be divided, so it goes to the half that has its middle answer.
+        let middle_answer = newer.answers() + stretch.counts.answers() / 2;
+        let has_older_half_begun = older.answers() > 0;
+        if has_older_half_begun || middle_answer > half {
+            older += stretch.counts;
+        } else {
+            newer += stretch.counts;
+        }
+    }
+    (newer, older)
+}

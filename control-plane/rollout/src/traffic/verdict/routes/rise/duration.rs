@@ -1,0 +1,98 @@
+//! Decides whether a rise of bad answers on a route lasts, unlike a hiccup or a cold cache.
+//!
+//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
+//! is a run of answers that the agent has summed up, with the times of the `first` and the `last`.
+//! *Peers* are nodes that did not get the change. The *watch* is the time for which a change waits
+//! for traffic. The [`Evidence`] has a route's answers `before` and `since` the change.
+
+use kctl_shared::routes::{RouteCounts, Span};
+use kctl_shared::time::Timestamp;
+
+use super::{Evidence, MIN_ROUTE_ANSWERS, select_spans_since, sum};
+use crate::traffic::verdict::finding::Patience;
+use crate::traffic::verdict::routes::RouteChange;
+use crate::traffic::verdict::routes::symptom::Symptom;
+use crate::traffic::verdict::shares::{FADING_DIVISOR, RECENT_WINDOW_MS};
+use crate::traffic::verdict::time::find_slow_limit_ms;
+
+/// The answers with a symptom must be spread over this time, unlike those of a single hiccup.
+const LASTING_MS: u64 = 2_000;
+/// A symptom that has not recurred for this long would not be proved within a watch.
+const STALE_MS: u64 = 15_000;
+/// Caches may be cold for this long after a change.
+const COLD_CACHE_MS: u64 = 3_000;
+
+impl Evidence<'_> {
+    /// Chooses how long a suspicion extends the watch; `OfRoute` is the longer wait. A stray answer
+    /// or a single burst is not worth it.
+    pub(super) fn choose_patience(&self) -> Patience {
+        let until = self.change.node.report.timeline.until;
+        let mut recent_spans = self
+            .spans
+            .iter()
+            .filter(|span| until.since(span.last) < STALE_MS);
+        let goes_on = recent_spans.any(|span| self.share(span.counts).hits > 0);
+        if goes_on && self.share(self.since).hits > 1 {
+            Patience::OfRoute
+        } else {
+            Patience::OfNode
+        }
+    }
+
+    /// Whether the symptom remains if the first seconds, with their cold caches, are left out.
+    pub(super) fn outlasts_warm_up(&self) -> bool {
+        let Symptom::Slow { limit_ms, .. } = self.symptom else {
+            // Cold caches explain only slowness.
+            return true;
+        };
+        let change = RouteChange {
+            from: self.change.from.plus_ms(COLD_CACHE_MS),
+            ..self.change
+        };
+        let spans = select_spans_since(change, self.subject);
+        let Some(warm) = Self::collect(change, self.subject, self.symptom, spans, self.whole_past)
+        else {
+            // The later answers show no drastic rise.
+            return false;
+        };
+        // The node must be slow compared with its peers too, not only with its own past.
+        let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
+        let slow_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
+        let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= slow_ms);
+        // The comparable spans are those up to the time that all peers have reported on.
+        is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
+    }
+
+    /// Whether the rise outlasts the first moments, and is not fading.
+    pub(super) fn is_lasting(&self, spans: &[Span]) -> bool {
+        let whole = self.share(sum(spans));
+        if whole.hits < MIN_ROUTE_ANSWERS {
+            return false;
+        }
+        let mut spans_with_hits = spans.iter().filter(|span| self.share(span.counts).hits > 0);
+        let Some(oldest) = spans_with_hits.next() else {
+            return false;
+        };
+        let newest = spans_with_hits.next_back().unwrap_or(oldest);
+        if newest.last.since(oldest.first) < LASTING_MS {
+            return false;
+        }
+
+        // The rise is fading if the latest answers show only a small part of it.
+        let base = self.share(self.before.counts);
+        let recent = self.share(sum_latest(spans, newest.last.minus_ms(RECENT_WINDOW_MS)));
+        recent.hits > 1 && recent.rise_over(base) > whole.rise_over(base) / FADING_DIVISOR
+    }
+}
+
+/// Sums the spans from `start` on. If these have too few answers, it adds earlier ones.
+fn sum_latest(spans: &[Span], start: Timestamp) -> RouteCounts {
+    let mut latest = RouteCounts::default();
+    for span in spans.iter().rev() {
+        if span.last < start && latest.answers() >= MIN_ROUTE_ANSWERS {
+            break;
+        }
+        latest += span.counts;
+    }
+    latest
+}

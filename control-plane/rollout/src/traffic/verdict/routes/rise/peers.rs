@@ -1,0 +1,168 @@
+//! Compares a rise on a route with the same route on the *peers*, which did not get the change.
+//!
+//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
+//! is a run of a route's answers that the agent has summed up, with the times of the first and the
+//! last. An agent with many routes *omits* the small ones from its report, unless their answers
+//! have changed.
+//!
+//! Peers are other nodes. The [`Subject`] selects the requests, usually those of one route. The
+//! [`Evidence`] counts their answers `before` and `since` the change, on the node and on its peers.
+//! A *share* is the hits among some answers, and a *rise* is a share that has grown.
+//!
+//! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
+//! may be later, such as when all of Kong's workers have the change.
+
+use kctl_shared::routes::{RouteCounts, Span};
+use kctl_shared::statistics::Significance;
+use kctl_shared::time::Timestamp;
+
+use super::{Evidence, JUDGEMENTS};
+use crate::traffic::verdict::finding::Harm;
+use crate::traffic::verdict::routes::fisher::find_chance;
+use crate::traffic::verdict::routes::past::{self, Stretch};
+use crate::traffic::verdict::routes::symptom::Symptom;
+use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, Subject};
+use crate::traffic::verdict::shares::{self, PEER_GRACE_MS};
+
+/// The highest p-value at which the node counts as worse than its peers.
+const PEER_CHANCE: f64 = 5e-3;
+/// Peers that seldom serve a route get this long to show an outage of its upstream.
+const RARE_PEER_GRACE_MS: u64 = 25_000;
+/// The node's answers wait at most this long for those of a peer with a buffered log.
+const MAX_PEER_LAG_MS: u64 = 11_000;
+
+/// Sums the peers' answers before the change, back to where the symptom's share last rose or fell.
+pub(super) fn sum_before(
+    change: RouteChange<'_>,
+    subject: Subject,
+    symptom: Symptom,
+) -> RouteCounts {
+    let mut total = RouteCounts::default();
+    for peer in change.peers {
+        let no_excluded_periods = &[];
+        let past = past::collect(*peer, subject, change.at, no_excluded_periods);
+        total += Stretch::sum(past::cut_at_last_turn(&past, symptom)).counts;
+    }
+    total
+}
+
+/// Sums the peers' answers since the change.
+pub(super) fn sum_since(
+    change: RouteChange<'_>,
+    subject: Subject,
+    symptom: Symptom,
+) -> RouteCounts {
+    let mut total = RouteCounts::default();
+    for peer in change.peers {
+        // Spans are timed by the peer's clock, but the change by the leader's.
+        let from = peer.node_time(change.from);
+        for span in peer.spans(subject).iter().filter(|span| span.last > from) {
+            // A span that began before the change counts only if it has hits. Good answers in it
+            // could be from before an outage.
+            if span.first > from || symptom.share_in(span.counts).hits > 0 {
+                total += span.counts;
+            }
+        }
+    }
+    total
+}
+
+impl<'a> Evidence<'a> {
+    /// Whether the peers show the rise too, so that the change is not its cause.
+    pub(super) fn is_shared_by_peers(&self) -> bool {
+        let rise = self
+            .share(self.since)
+            .rise_over(self.share(self.before.counts));
+        let no_margin = 0.0;
+        shares::is_shared_by_peers(
+            rise,
+            self.share(self.peers_before),
+            self.share(self.peers_since),
+            no_margin,
+        )
+    }
+
+    pub(super) fn has_risen_on_peers(&self) -> bool {
+        self.share(self.peers_since)
+            .is_significantly_above(self.share(self.peers_before), Significance::Weak)
+    }
+
+    /// Whether a peer may have the same trouble without reporting it. That happens in a large
+    /// outage, when even the routes with changed answers are too many to list (`omits_changes`).
+    pub(super) fn may_be_omitted_by_peer(&self) -> bool {
+        let mut peers = self.change.peers.iter();
+        peers.any(|peer| peer.watched.omits_changes && self.is_omitted_by(peer))
+    }
+
+    fn is_omitted_by(&self, peer: &NodeRoutes<'_>) -> bool {
+        peer.watched.omits_routes && peer.spans(self.subject).is_empty()
+    }
+
+    /// The node's spans up to the time that all peers have reported on. A peer's next report may
+    /// show the same trouble.
+    pub(super) fn select_comparable_spans(&self) -> &'a [Span] {
+        let node = self.change.node;
+        let peer_ends = self.change.peers.iter().map(NodeRoutes::complete_until);
+        let common_end = peer_ends.fold(node.measured_at, Timestamp::min);
+        // Do not wait for a peer that lags further behind than this.
+        let earliest_end = node.measured_at.minus_ms(MAX_PEER_LAG_MS);
+        let end = node.node_time(common_end.max(earliest_end));
+        &self.spans[..self.spans.partition_point(|span| span.last <= end)]
+    }
+
+    /// Whether the node, with the answers in `sample`, does worse than its peers at the same time.
+    pub(super) fn is_above_peers(&self, sample: RouteCounts) -> bool {
+        let peers = self.change.peers;
+        let may_be_outage = self.symptom.harm_in(sample) == Harm::UpstreamErrors;
+        if peers.is_empty() {
+            // No peer can rule out an outage of the upstream. So such errors count only if they
+            // have hit every request since the change.
+            return !may_be_outage || self.spares_no_request();
+        }
+        if self.differs_from_peers_beyond_chance(sample) {
+            return true;
+        }
+
+        // The test has not decided, so a possible outage is not blamed on the change. But if all
+        // peers omit the route, its answers have not changed there, and so there is no outage.
+        let is_omitted_by_all = peers.iter().all(|peer| self.is_omitted_by(peer));
+        if may_be_outage && !is_omitted_by_all {
+            return false;
+        }
+        self.is_total_failure_after_grace(sample)
+    }
+
+    fn differs_from_peers_beyond_chance(&self, sample: RouteCounts) -> bool {
+        let on_peers = self.share(self.peers_since);
+        let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
+        // Each repetition of this test may be a false alarm, so the limit is divided by the tries
+        // (Bonferroni): usually `JUDGEMENTS`, but 1 if every request was hit. A symptom that is new
+        // on a peer may be the first sign of a shared outage, so it always gets the strict limit.
+        let tries = if is_new_on_peers {
+            JUDGEMENTS
+        } else {
+            self.count_tries()
+        };
+        find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
+    }
+
+    /// Whether to blame the change although the peers have hardly any requests on the route. After
+    /// a grace period, it is enough that every request here has had the symptom: an outage would
+    /// hardly begin at the very moment of the change.
+    fn is_total_failure_after_grace(&self, sample: RouteCounts) -> bool {
+        let watched_ms = self.change.node.measured_at.since(self.change.from);
+        let on_peers = self.share(self.peers_since);
+        let is_unused_on_peers = on_peers.total == 0 && self.share(self.peers_before).total == 0;
+        if is_unused_on_peers {
+            // This tests all answers since the change, and ignores those that the symptom could
+            // not affect. For 5xx, a mix of 500 and 404 passes, because no request has succeeded.
+            return watched_ms >= PEER_GRACE_MS && self.spares_no_request();
+        }
+
+        // The peers serve the route, so wait longer, and test only `sample`, whose time they have
+        // reported on. Each answer in it must be a hit: the mix of 500 and 404 does not pass.
+        let on_node = self.share(sample);
+        let hits_all_and_only_here = on_node.hits == on_node.total && on_peers.hits == 0;
+        watched_ms >= RARE_PEER_GRACE_MS && hits_all_and_only_here
+    }
+}

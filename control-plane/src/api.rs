@@ -11,6 +11,7 @@ mod agent;
 mod auth;
 mod batch;
 mod ca_rotation;
+mod changes;
 mod cluster;
 mod comparisons;
 mod configs;

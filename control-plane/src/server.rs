@@ -25,6 +25,7 @@ use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::v1::StatusView;
 use kctl_shared::proto::v1::artifact_service_server::ArtifactServiceServer;
 use kctl_shared::proto::v1::auth_service_server::AuthServiceServer;
+use kctl_shared::proto::v1::change_service_server::ChangeServiceServer;
 use kctl_shared::proto::v1::cluster_service_server::ClusterServiceServer;
 use kctl_shared::proto::v1::config_service_server::ConfigServiceServer;
 use kctl_shared::proto::v1::group_service_server::GroupServiceServer;
@@ -352,6 +353,7 @@ fn spawn_cancellable_tasks(
     tasks.spawn_cancellable(orchestrator.map(Ok));
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
     tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
+    tasks.spawn_cancellable(api.clone().drive_changes().map(Ok));
     let metrics = counters.clone().run(consensus.clone(), api.views.clone());
     tasks.spawn_cancellable(metrics.map(Ok));
 
@@ -373,6 +375,7 @@ fn public_routes(
         AuthServiceServer::new(api.clone()).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
     let health = health.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
 
+    let changes = ChangeServiceServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
     let configs = ConfigServiceServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
     let artifacts =
         ArtifactServiceServer::new(api.clone()).max_decoding_message_size(MAX_IMPORT_MESSAGE);
@@ -386,6 +389,7 @@ fn public_routes(
         .add_service(auth.wrap(NodeServiceServer::new(api.clone())))
         .add_service(auth.wrap(GroupServiceServer::new(api.clone())))
         .add_service(auth.wrap(cluster))
+        .add_service(auth.wrap(changes))
         .add_service(auth.wrap(configs))
         .add_service(auth.wrap(artifacts))
         .add_service(auth.wrap(credentials))

@@ -92,6 +92,7 @@ services! {
     ArtifactApi: artifact_service_client::ArtifactServiceClient,
     AuthApi: auth_service_client::AuthServiceClient,
     ClusterApi: cluster_service_client::ClusterServiceClient,
+    ChangeApi: change_service_client::ChangeServiceClient,
     ConfigApi: config_service_client::ConfigServiceClient,
     GroupApi: group_service_client::GroupServiceClient,
     NodeApi: node_service_client::NodeServiceClient,

@@ -5,10 +5,12 @@
 //! - [`proto`], [`codec`]: the generated gRPC messages and their codec. The `kctl.v1` views double
 //!   as the JSON that users see.
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain types to messages and back.
-//! - [`operation`], [`node_state`], [`member_state`]: the states that views carry as strings.
+//! - [`change`], [`operation`], [`node_state`], [`member_state`]: the states that views carry as
+//!   strings.
 //! - [`open_enum`], [`word_enum!`](crate::word_enum): the macros that define such enums.
 //! - [`level`]: which features each build of kctl understands.
 
+pub mod change;
 pub mod codec;
 pub mod convert;
 pub mod level;

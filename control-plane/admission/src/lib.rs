@@ -5,12 +5,14 @@
 //! The API then proposes the operation to the Raft log. The state machine checks it again when it
 //! applies the entry, because the state can change in between.
 //!
-//! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. A request is a
-//! *retry* if an earlier one had the same id and the same body.
+//! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. [`change`]
+//! plans several of these as steps. A request is a *retry* if an earlier one had the same id and
+//! the same body.
 //!
 //! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-rollout`, `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod change;
 pub mod configs;
 mod executables;
 pub mod hybrid;

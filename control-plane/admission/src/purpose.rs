@@ -12,6 +12,7 @@
 
 use std::cmp::Ordering;
 
+use kctl_core::state::changes::Change;
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
 use kctl_rollout::{runbook, traffic};
@@ -30,7 +31,13 @@ pub(super) fn assign(
     operation: &mut Operation,
     requested: &v1::RolloutPolicy,
 ) -> Result<(), Fault> {
-    let (harmed_nodes, other_nodes) = split_by_harm(sources, operation);
+    let (harmed_nodes, other_nodes) = if is_step_of_rescue(sources.state, operation) {
+        // An earlier step may have hidden the harm for a moment. The same order of nodes for all
+        // plugins also lets them share a reload.
+        (Vec::from_iter(operation.nodes()), Vec::new())
+    } else {
+        split_by_harm(sources, operation)
+    };
     let purpose = classify(sources.state, operation, &harmed_nodes);
 
     // Members below feature level 5 cannot store the purpose. Those below level 3 cannot store the
@@ -50,6 +57,19 @@ pub(super) fn assign(
             runbook::install_after(sources.state, &harmed_nodes, &other_nodes, waves)?;
     }
     Ok(())
+}
+
+/// Whether the operation belongs to the undo of a whole change, and that began as a rescue.
+fn is_step_of_rescue(state: &ClusterState, operation: &Operation) -> bool {
+    let changes = state
+        .groups
+        .get(&operation.group)
+        .into_iter()
+        .flat_map(|group| &group.changes);
+    changes
+        .filter(|change| change.is_rescue)
+        .filter_map(Change::next_step)
+        .any(|step| step.request_ids.contains(&operation.request_id))
 }
 
 /// Replaces the cautious defaults of the policy. An empty field of `requested` means that the user

@@ -131,3 +131,13 @@ fn ensure_not_leaving(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<
 pub fn body_hash(message: &impl prost::Message) -> String {
     hex::encode(Sha256::digest(message.encode_to_vec()))
 }
+
+/// The request id of one part of a batch or a change. A retry gives its parts the same ids.
+pub fn derive_request_id(id: &str, group: &str, subject: &str) -> String {
+    let digest = Sha256::digest(format!("{id}/{group}/{subject}"));
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&digest[..16]);
+    uuid::Builder::from_random_bytes(bytes)
+        .into_uuid()
+        .to_string()
+}

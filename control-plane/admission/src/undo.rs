@@ -9,6 +9,7 @@
 
 mod obstacle;
 
+use kctl_core::state::changes::effects::was_rescued_from;
 use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{Operation, Step, StepKind};
@@ -53,6 +54,9 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
     )?;
 
     ensure_not_pruned(state, &group, &plugin, revision)?;
+    if request.to == UNSPECIFIED && was_rescued_from(state, &record, &plugin, revision.release) {
+        return Err(return_to_harm(request, &group, revision));
+    }
     let install_request = to_install_request(request, revision);
     let decision = install_revision(sources, &install_request, Some(revision.number))?;
     let Decision::Start(mut operation) = decision else {
@@ -133,6 +137,26 @@ fn ensure_not_pruned(
     Ok(())
 }
 
+fn return_to_harm(request: &v1::UndoRequest, group: &GroupName, revision: &Revision) -> Fault {
+    let plugin = &request.plugin;
+    let message = format!(
+        "{plugin} {} was taken back because it harmed clients",
+        revision.version
+    );
+    let command = SuggestedCommand::new("plugin undo")
+        .arg(plugin)
+        .arg("--to")
+        .arg(revision.number);
+    let command = match &request.target {
+        Some(target) if !target.all_nodes => {
+            target.nodes.iter().fold(command, SuggestedCommand::node)
+        }
+        _ => command.all_nodes(),
+    };
+    Fault::new(Code::UNDO_RETURNS_TO_HARM, message)
+        .hint(format!("to return to it anyway: {}", command.group(group)))
+}
+
 fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::InstallRequest {
     let installed = revision.installed();
     v1::InstallRequest {
@@ -148,6 +172,7 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         allow_downgrade: true,
         allow_shadow: true,
         force_config: request.force_config,
+        force_migrations: request.force_migrations,
         dry_run: request.dry_run,
         method: installed.method.name().into(),
         place: installed.method.directory().into(),

@@ -16,6 +16,7 @@
 pub mod access;
 pub mod audit;
 pub mod batch;
+pub mod changes;
 pub mod churn;
 pub mod configs;
 pub mod ephemeral;
@@ -91,7 +92,14 @@ pub fn apply_by(
     // So the records must be drafted before the handler runs.
     let drafts = audit::draft_records(state, &command);
 
-    let events = run_handler(state, at, command)?;
+    let is_retry = drafts.is_empty();
+    if !is_retry {
+        changes::ensure_not_stopped(state, &command)?;
+    }
+    let events = run_handler(state, at, who, command)?;
+    if !is_retry {
+        changes::record_parts(state, who, &events);
+    }
 
     // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
     // it others.
@@ -112,6 +120,7 @@ pub fn apply_by(
 fn run_handler(
     state: &mut ClusterState,
     at: LogStamp,
+    who: &str,
     command: Command,
 ) -> Result<Vec<Event>, Rejection> {
     match command {
@@ -134,6 +143,17 @@ fn run_handler(
             lifecycle::start(state, at, *operation, other_plugins_in_same_reload)
         }
         Command::StartBatch { operations } => batch::start(state, at, operations),
+        Command::StartChange {
+            group,
+            change,
+            undone_parts,
+        } => changes::start(state, at, who, &group, *change, undone_parts),
+        Command::AdvanceChange {
+            group,
+            change,
+            step,
+            failure,
+        } => changes::advance(state, &group, change, step, failure),
         Command::Dispatch {
             operation,
             step,

@@ -170,6 +170,10 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.ConfigService/List"),
     viewer("kctl.v1.ConfigService/History"),
     operator("kctl.v1.ConfigService/Undo"),
+    viewer("kctl.v1.ChangeService/List"),
+    viewer("kctl.v1.ChangeService/Get"),
+    operator("kctl.v1.ChangeService/Start"),
+    operator("kctl.v1.ChangeService/Undo"),
     viewer("kctl.v1.AuthService/Login"),
     viewer("kctl.v1.AuthService/Logout"),
     viewer("kctl.v1.AuthService/WhoAmI")

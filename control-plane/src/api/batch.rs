@@ -14,7 +14,6 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
-use sha2::{Digest as _, Sha256};
 
 use super::plugin::{planned_response, started_response};
 use super::{Api, request};
@@ -28,16 +27,6 @@ enum AdmittedPart {
         /// What the user has to do after the operation; may be empty.
         note: String,
     },
-}
-
-/// The request id of one part of a batch. A retry of the batch gives its parts the same ids.
-pub(super) fn derive_request_id(batch_id: &str, group: &str, subject: &str) -> String {
-    let digest = Sha256::digest(format!("{batch_id}/{group}/{subject}"));
-    let mut bytes = [0; 16];
-    bytes.copy_from_slice(&digest[..16]);
-    uuid::Builder::from_random_bytes(bytes)
-        .into_uuid()
-        .to_string()
 }
 
 /// Checks the number of parts, and returns the batch's request id.
@@ -87,7 +76,7 @@ impl Api {
             .installs
             .into_iter()
             .map(|install| v1::InstallRequest {
-                request_id: derive_request_id(&batch, &install.group, &install.plugin),
+                request_id: request::derive_request_id(&batch, &install.group, &install.plugin),
                 dry_run: request.dry_run,
                 rehearse: request.rehearse,
                 ..install
@@ -117,7 +106,7 @@ impl Api {
             .removals
             .into_iter()
             .map(|removal| v1::RemoveRequest {
-                request_id: derive_request_id(&batch, &removal.group, &removal.plugin),
+                request_id: request::derive_request_id(&batch, &removal.group, &removal.plugin),
                 dry_run: request.dry_run,
                 ..removal
             })
@@ -141,7 +130,7 @@ impl Api {
     }
 
     /// Starts the new operations with one command, and returns a response for each decision.
-    async fn start_batch(
+    pub(super) async fn start_batch(
         &self,
         batch: String,
         decisions: Vec<Decision>,

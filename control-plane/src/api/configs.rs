@@ -5,15 +5,20 @@
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
 //! revision. [`undo`] builds the request that restores an earlier revision. [`forecast`] compares
-//! with Kong as it will be after planned installs.
+//! with Kong as it will be after planned installs. [`edits`] keeps what each revision changed.
+//! [`step`] and [`revert`] make the revisions of a change with several steps.
 
 mod apply;
 mod compare;
+mod edits;
 mod forecast;
+mod revert;
+mod step;
 mod undo;
 mod undo_harm;
 mod views;
 
+use kctl_admission::change::parse_intent;
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
@@ -32,6 +37,7 @@ use super::{Api, request};
 use crate::access::{ensure_group_allowed, ensure_role};
 use crate::plugin_config;
 use apply::ConfigUpdate;
+pub(super) use step::validate_config_step;
 use views::{config_view, revision_view};
 
 impl ConfigService for Api {
@@ -65,24 +71,18 @@ impl ConfigService for Api {
         let request = self.accept_as_leader(request).await?;
         let body = request::body_hash(&request);
         let configs = request.configs.unwrap_or_default();
+        let change = parse_change(&configs)?;
+        let key = RequestKey {
+            id: request::parse_request_id(&request.request_id)?,
+            body,
+        };
         let update = ConfigUpdate {
-            request: parse_change(&configs)?,
-            key: RequestKey {
-                id: request::parse_request_id(&request.request_id)?,
-                body,
-            },
             reason: request::parse_reason(&request.reason)?,
-            undo_to: None,
-            group: parse_allowed_group(&configs.group)?,
             dry_run: request.dry_run,
-            approved_fingerprint: non_empty(request.fingerprint.clone()),
-            // The change builds on whichever revision is the newest.
-            base: None,
-            check: if request.no_traffic_check {
-                TrafficCheck::Off
-            } else {
-                TrafficCheck::Enforce
-            },
+            approved_fingerprint: non_empty(request.fingerprint),
+            check: choose_check(request.no_traffic_check),
+            intent: parse_intent(&request.intent)?,
+            ..ConfigUpdate::new(parse_allowed_group(&configs.group)?, change, key)
         };
         Ok(Response::new(self.apply_configs(update).await?))
     }
@@ -161,7 +161,11 @@ fn history_view(
         .ok_or_else(|| unknown_group(group))?;
     let configs = &record.configs;
 
-    let mut revisions: Vec<_> = configs.revisions.iter().map(revision_view).collect();
+    let mut revisions: Vec<_> = configs
+        .revisions
+        .iter()
+        .map(|revision| revision_view(record, revision))
+        .collect();
     if let Some(newest) = revisions.last_mut() {
         let reason = explain_wait(state, fleet, now, group, configs);
         newest.waiting = reason.as_ref().map(kctl_views::waiting_on);
@@ -188,12 +192,20 @@ fn history_view(
     Ok(history)
 }
 
+fn choose_check(no_traffic_check: bool) -> TrafficCheck {
+    if no_traffic_check {
+        TrafficCheck::Off
+    } else {
+        TrafficCheck::Enforce
+    }
+}
+
 fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
 /// The group that a request names, if the caller may see its configurations.
-fn parse_allowed_group(name: &str) -> Result<GroupName, Fault> {
+pub(super) fn parse_allowed_group(name: &str) -> Result<GroupName, Fault> {
     let group = request::parse_group(name)?;
     ensure_group_allowed(&group)?;
     Ok(group)

@@ -15,7 +15,6 @@ use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 use tonic::{Response, Status};
 
-use super::batch::derive_request_id;
 use super::{Api, request};
 
 /// Attempts when the operation moves between the expansion of a request and its proposal.
@@ -124,7 +123,7 @@ impl Api {
         for id in operation_ids {
             // An operation's id is unique even without its group.
             let no_group = "";
-            let request_id = derive_request_id(&batch_request_id, no_group, &id);
+            let request_id = request::derive_request_id(&batch_request_id, no_group, &id);
             let part = v1::StepInRequest {
                 request_id,
                 id,

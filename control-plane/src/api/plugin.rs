@@ -20,7 +20,29 @@ use tonic::{Request, Response, Status};
 use super::{Api, request};
 
 impl Api {
-    async fn execute_decision(
+    pub(super) async fn begin_install(
+        &self,
+        request: &v1::InstallRequest,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        let decision = self
+            .publisher
+            .view(|sources| kctl_admission::install(sources, request))?;
+
+        let warning = self.warn_of_go_plugin(request, &decision);
+
+        // A rehearsal sends test requests through the release on a node. That needs a real
+        // operation even in a dry run, though it installs nothing.
+        let only_plans = request.dry_run && !request.rehearse;
+        let mut accepted = self.execute_decision(decision, only_plans).await?;
+        if let Some(warning) = warning
+            && !accepted.warnings.contains(&warning)
+        {
+            accepted.warnings.push(warning);
+        }
+        Ok(accepted)
+    }
+
+    pub(super) async fn execute_decision(
         &self,
         decision: Decision,
         dry_run: bool,
@@ -148,22 +170,7 @@ impl PluginService for Api {
         request: Request<v1::InstallRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let decision = self
-            .publisher
-            .view(|sources| kctl_admission::install(sources, &request))?;
-
-        let warning = self.warn_of_go_plugin(&request, &decision);
-
-        // A rehearsal sends test requests through the release on a node. That needs a real
-        // operation even in a dry run, though it installs nothing.
-        let only_plans = request.dry_run && !request.rehearse;
-        let mut accepted = self.execute_decision(decision, only_plans).await?;
-        if let Some(warning) = warning
-            && !accepted.warnings.contains(&warning)
-        {
-            accepted.warnings.push(warning);
-        }
-        Ok(Response::new(accepted))
+        Ok(Response::new(self.begin_install(&request).await?))
     }
 
     async fn install_batch(

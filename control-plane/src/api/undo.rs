@@ -15,13 +15,46 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
 use super::Api;
-use super::batch::derive_request_id;
 use super::intervention::InterventionRequest;
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
+const RESCUE_REASON: &str = "an undo was requested while clients suffered";
 
 impl Api {
+    /// Starts the undos of several plugins. Changes of releases form the `batch`, because they may
+    /// share a module. The undo of a removal cannot roll back once it restores configurations, so
+    /// it runs beside the batch.
+    pub(super) async fn begin_undos(
+        &self,
+        batch: String,
+        undos: Vec<v1::UndoRequest>,
+        dry_run: bool,
+    ) -> Result<Vec<v1::OperationAccepted>, Fault> {
+        let mut together = Vec::new();
+        let mut alone = Vec::new();
+        for undo in undos {
+            let decision = self
+                .decide_undo(&v1::UndoRequest { dry_run, ..undo })
+                .await?;
+            match &decision {
+                Decision::Start(operation) if operation.previous.is_some() => {
+                    together.push(decision)
+                }
+                _ => alone.push(decision),
+            }
+        }
+        if together.len() == 1 {
+            alone.append(&mut together);
+        }
+
+        let mut answers = self.start_batch(batch, together, dry_run).await?.operations;
+        for decision in alone {
+            answers.push(self.execute_decision(decision, dry_run).await?);
+        }
+        Ok(answers)
+    }
+
     pub(super) async fn decide_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
         // The idempotency key, by which the state machine recognizes a retry.
         let key = RequestKey {
@@ -36,18 +69,18 @@ impl Api {
             // The operation causes the harm, so its abort is the whole undo. The abort is recorded
             // under the undo's key, so a retry is recognized and does not undo a second change.
             Some(Obstacle::Harmful(operation)) => {
-                self.abort_for_undo(&operation, key).await?;
+                self.abort_for_undo(&operation, key, RESCUE_REASON).await?;
                 return Ok(Decision::Known(operation));
             }
             // The abort and the undo are two commands here, so the abort needs a key of its own.
             Some(Obstacle::InTheWay(operation)) => {
-                let id = derive_request_id(&key.id, &request.group, operation.as_str());
-                self.abort_for_undo(&operation, RequestKey { id, ..key })
+                let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
+                self.abort_for_undo(&operation, RequestKey { id, ..key }, RESCUE_REASON)
                     .await?;
                 self.wait_for_end(&operation).await;
             }
             Some(Obstacle::DryRun(operation)) => {
-                let id = derive_request_id(&key.id, &request.group, operation.as_str());
+                let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
                 self.end_dry_run(&operation, RequestKey { id, ..key })
                     .await?;
             }
@@ -60,8 +93,12 @@ impl Api {
     }
 
     /// Aborts the operation. It is no error if it is rolling back already.
-    async fn abort_for_undo(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
-        let reason = "an undo was requested while clients suffered";
+    pub(super) async fn abort_for_undo(
+        &self,
+        operation: &OperationId,
+        key: RequestKey,
+        reason: &str,
+    ) -> Result<(), Fault> {
         let dry_run = false;
         match self
             .propose_intervention(operation, key, reason, &InterventionRequest::Undo, dry_run)

@@ -9,6 +9,7 @@
 
 mod audit;
 mod blind_spots;
+mod changes;
 mod data_planes;
 mod errors;
 mod failed_starts;
@@ -59,6 +60,7 @@ impl ViewSources<'_> {
             plugins: self.plugins(),
             operations,
             groups: self.groups(),
+            changes: self.latest_changes(),
             attention: Vec::new(),
         };
         v1::StatusView {

@@ -102,6 +102,12 @@ impl ViewSources<'_> {
             new_traffic: traffic.new,
             routes: traffic.routes,
             rehearsal: self.rehearsal(operation),
+            change: self
+                .state
+                .groups
+                .get(&operation.group)
+                .and_then(|group| group.change_of_operation(&operation.id))
+                .map_or(0, |change| change.number),
         }
     }
 

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use diff::FieldChange;
+pub(crate) use diff::diff;
 pub use entity::{TAG, has_tag};
 pub use id::{derived_id, named_id};
 pub use live::{Row, live_scope};

@@ -32,17 +32,18 @@ impl Secrets {
         let Some(schema) = schema else {
             return Self::all();
         };
-        let extra_paths = schema
-            .secrets
-            .iter()
-            .map(|path| path.split('.').map(str::to_owned).collect());
-        let mut secrets = Self {
-            paths: extra_paths.collect(),
-        };
+        let mut secrets = Self::at(&schema.secrets);
         let path = ["config".to_owned()];
         secrets.add_secrets_of_record(&schema.config, &path);
         secrets.add_old_names_of_record(&schema.config, &path);
         secrets
+    }
+
+    /// Only these paths.
+    pub fn at(paths: &BTreeSet<String>) -> Self {
+        Self {
+            paths: paths.iter().map(|path| split_path(path)).collect(),
+        }
     }
 
     /// The whole configuration.
@@ -194,6 +195,10 @@ impl Secrets {
             path.pop();
         }
     }
+}
+
+pub fn split_path(path: &str) -> Vec<String> {
+    path.split('.').map(str::to_owned).collect()
 }
 
 pub(crate) fn child_path(path: &[String], part: &str) -> Vec<String> {

@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "kctl/v1/views.proto",
         "kctl/v1/services.proto",
         "kctl/v1/configs.proto",
+        "kctl/v1/changes.proto",
         "kctl/v1/auth.proto",
         "kctl/agent/v1/agent.proto",
         "kctl/raft/v1/raft.proto",
@@ -124,6 +125,9 @@ fn configure_generator() -> tonic_prost_build::Builder {
         ".kctl.v1.Condition.facts",
         ".kctl.v1.FoundPluginView.server",
         ".kctl.v1.NodePluginView.facts",
+        ".kctl.v1.AttentionView.undo",
+        ".kctl.v1.PluginErrorView.undo",
+        ".kctl.v1.ProblemFacts.undo",
     ] {
         config = config.field_attribute(
             field,
@@ -135,6 +139,8 @@ fn configure_generator() -> tonic_prost_build::Builder {
         ".kctl.v1.NodeView.disks",
         ".kctl.v1.ReleaseView.size",
         ".kctl.v1.RevisionView.pruned",
+        ".kctl.v1.OperationView.change",
+        ".kctl.v1.StatusView.changes",
     ] {
         config = config.field_attribute(field, "#[serde(default)]");
     }

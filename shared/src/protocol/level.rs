@@ -30,7 +30,7 @@ impl Level {
     /// upgrades are rehearsed; releases have options and data files for their servers, and compiled
     /// modules beside the plugin.
     pub const FIVE: Self = Self(5);
-    /// 0.5.0: everything that is new since 0.4.0.
+    /// 0.5.0: operations and revisions belong to changes, whose steps the leader starts.
     pub const SIX: Self = Self(6);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::SIX;

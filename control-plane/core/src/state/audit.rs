@@ -24,7 +24,7 @@ use kctl_shared::name::GroupName;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
 use exemptions::{is_churn, is_repeated};
-use texts::{describe_command, describe_start};
+use texts::{describe_command, describe_start, split_by_plugin};
 
 pub use super::stored::audit::Audit;
 
@@ -125,16 +125,19 @@ impl Audit {
 }
 
 /// Drafts the records that `command` gets if it is accepted. `state` is the state before the
-/// command. A batch gets one record for each operation that it starts, any other command at most
-/// one.
+/// command. A batch or a revision of configurations gets one record for each plugin, and any other
+/// command at most one.
 pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
-    let Command::StartBatch { operations } = command else {
-        return draft_record(state, command).into_iter().collect();
-    };
-    let new_operations = operations
-        .iter()
-        .filter(|operation| !state.requests.contains_key(&operation.request_id));
-    new_operations.map(describe_start).collect()
+    if let Command::StartBatch { operations } = command {
+        let new_operations = operations
+            .iter()
+            .filter(|operation| !state.requests.contains_key(&operation.request_id));
+        return new_operations.map(describe_start).collect();
+    }
+    match (draft_record(state, command), command) {
+        (Some(draft), Command::SetConfigs { revision, .. }) => split_by_plugin(draft, revision),
+        (draft, _) => draft.into_iter().collect(),
+    }
 }
 
 /// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who

@@ -27,15 +27,18 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 
+use super::changes::Change;
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 use super::rejections::{outdated, unknown_group};
-pub use super::stored::configs::{ConfigRevision, Configs, RevisionWatch, WatchOutcome};
+pub use super::stored::configs::{
+    ConfigRevision, Configs, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+};
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
 pub use operations::{is_outdated, is_suspended, suspended_plugins};
 
-/// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that
-/// they take.
+/// Revisions that a group keeps, unless its kept changes need more. Each one holds a complete set,
+/// so the number limits the disk that they take.
 const KEPT_REVISIONS: usize = 20;
 
 /// Adds a revision, which becomes what Kong should have.
@@ -76,8 +79,7 @@ pub(super) fn set(
         applied: None,
         ..revision
     });
-    let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
-    configs.revisions.drain(..excess);
+    forget_oldest_revisions(configs, &record.changes);
 
     // A new grant keeps a report about the former revision from concluding this one.
     renew_applier_grant(configs, at);
@@ -86,6 +88,16 @@ pub(super) fn set(
         group: group.clone(),
         revision: number,
     }])
+}
+
+/// To undo a change, kctl needs its revisions and the one before them.
+fn forget_oldest_revisions(configs: &mut Configs, changes: &[Change]) {
+    let oldest_of_changes = changes.iter().flat_map(Change::revisions).min();
+    let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
+    let unneeded = configs.revisions[..excess].partition_point(|revision| {
+        oldest_of_changes.is_none_or(|oldest| revision.number + 1 < oldest)
+    });
+    configs.revisions.drain(..unneeded);
 }
 
 /// Repeats the answer to the `earlier` request with the same id, if both requests are equal.

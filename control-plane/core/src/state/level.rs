@@ -7,6 +7,7 @@
 
 use kctl_shared::level::Level;
 
+use super::changes;
 use super::command::{Command, Event, Rejection};
 use super::configs::Configs;
 use super::ephemeral::EphemeralChange;
@@ -67,6 +68,7 @@ impl Command {
             Self::ChangeNode { change, .. } => level_of_node_change(change),
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::SetConfigs { revision, .. } if revision.edits.is_some() => Level::SIX,
             Self::SetConfigs { revision, .. } => match &revision.watch {
                 None => Level::TWO,
                 Some(watch) if watch.scopes.is_empty() => Level::FOUR,
@@ -95,6 +97,7 @@ impl Command {
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
 
             // Otherwise a command needs the level that introduced it.
+            Self::StartChange { .. } | Self::AdvanceChange { .. } => Level::SIX,
             Self::AssignRehearsal { .. }
             | Self::ConcludeRehearsal { .. }
             | Self::PruneReleases { .. } => Level::FIVE,
@@ -197,6 +200,9 @@ pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>
             state.feature_level
         );
         return Err(outdated(message));
+    }
+    if state.feature_level < Level::SIX && level >= Level::SIX {
+        changes::record_earlier_changes(state);
     }
     state.feature_level = level;
     Ok(vec![Event::FeatureLevelRaised { level }])

@@ -7,15 +7,18 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
 use super::audit::{AuditDraft, CONTROL_PLANE};
 use super::command::LogStamp;
-use super::lifecycle;
 use super::members::{Member, MemberAddress, MemberState};
 use super::model::ClusterState;
 use super::operation::Phase;
+use super::{changes, lifecycle};
+
+const REASON: &str = "the cluster was restored from a backup";
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since
 /// the backup, so its old decisions must not be carried out. Returns the aborted operations.
@@ -34,12 +37,17 @@ pub fn restore_from_backup(
     for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.hold = None;
-            operation.error = Some(Failure::new(
-                Code::RESTORED,
-                "the cluster was restored from a backup",
-            ));
+            operation.error = Some(Failure::new(Code::RESTORED, REASON));
         }
         lifecycle::end(state, at, id, Phase::Aborted);
+    }
+
+    for change in state
+        .groups
+        .values_mut()
+        .flat_map(|group| &mut group.changes)
+    {
+        changes::stop(change, Fault::new(Code::RESTORED, REASON));
     }
 
     // Former members stay in the state as removed, so that their ids are not reused.

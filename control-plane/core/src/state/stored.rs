@@ -26,6 +26,7 @@
 pub mod access;
 pub mod access_change;
 pub mod audit;
+pub mod changes;
 pub mod churn;
 pub mod command;
 pub mod configs;

@@ -54,6 +54,10 @@ pub fn revision(number: u32) -> ConfigRevision {
         plugins: BTreeSet::from(["cors".to_owned()]),
         summary: "1 created".into(),
         undo_to: None,
+        edits: None,
+        reverts: None,
+        is_rescue: false,
+        intent: None,
         request: RequestKey {
             id: format!("request-{number}"),
             body: "body".into(),

@@ -77,7 +77,7 @@ pub fn find_last_revert(
 ) -> Option<Timestamp> {
     let newest_revision = state.groups.get(group)?.configs.newest();
     let configs_undone_at = newest_revision
-        .filter(|revision| revision.undo_to.is_some())
+        .filter(|revision| revision.is_undo())
         .and_then(|revision| revision.watch.as_ref()?.written_at)
         .map(|written_at| written_at.plus_ms(config_delay_ms));
     // An operation that has finished without success was rolled back.

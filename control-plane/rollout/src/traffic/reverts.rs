@@ -49,7 +49,7 @@ pub(super) fn list_revisions(
         .filter(move |(name, _)| is_hybrid || Some(*name) == own_group)
         .flat_map(|(_, group)| group.configs.revisions.windows(2))
         .filter_map(|pair| match pair {
-            [revision, next] if next.undo_to.is_some() => Some(revision.at..next.at),
+            [revision, next] if next.is_undo() => Some(revision.at..next.at),
             _ => None,
         })
 }

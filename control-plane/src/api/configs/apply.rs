@@ -5,6 +5,7 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
+use futures_util::future::try_join;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
@@ -48,6 +49,34 @@ pub(super) struct ConfigUpdate {
     pub base: Option<u32>,
     /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,
+    /// This and the next two are as in [`ConfigRevision`].
+    pub reverts: Option<u32>,
+    pub is_rescue: bool,
+    pub intent: Option<String>,
+}
+
+impl ConfigUpdate {
+    /// An ordinary update without preconditions.
+    pub fn new(group: GroupName, request: exchange::Request, key: RequestKey) -> Self {
+        Self {
+            group,
+            request,
+            key,
+            reason: String::new(),
+            undo_to: None,
+            dry_run: false,
+            approved_fingerprint: None,
+            base: None,
+            check: TrafficCheck::Enforce,
+            reverts: None,
+            is_rescue: false,
+            intent: None,
+        }
+    }
+
+    fn is_undo(&self) -> bool {
+        self.undo_to.is_some() || self.reverts.is_some()
+    }
 }
 
 impl Api {
@@ -99,7 +128,7 @@ impl Api {
             return Err(Fault::new(Code::CONFIG_CHANGED, message));
         }
         let mut comparison = self.comparison_view(&compared, update.check);
-        if update.undo_to.is_some() {
+        if update.is_undo() {
             name_entries_in_problems(&mut comparison.problems, &update.request.entries);
         }
 
@@ -129,7 +158,7 @@ impl Api {
         comparison: &v1::ConfigComparison,
     ) -> Result<(), Fault> {
         // An undo is exempt, because it may be needed to stop harm to clients.
-        if update.undo_to.is_some() {
+        if update.is_undo() {
             return Ok(());
         }
         let plugins = comparison
@@ -155,24 +184,33 @@ impl Api {
             .to_json()
             .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
         let level = self.consensus.with_state(|state| state.feature_level);
+        let context = sealing_context(&update.group);
+        let (sealed_set, edits) = try_join(
+            self.vault.seal_and_store(&context, &bytes),
+            self.store_edits(level, &update.group, &compared.answer.comparison.changes),
+        )
+        .await?;
         let revision = ConfigRevision {
             number: compared.base + 1,
-            set: self
-                .vault
-                .seal_and_store(&sealing_context(&update.group), &bytes)
-                .await?,
+            set: sealed_set,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
-            summary: match update.undo_to {
-                Some(0) => format!("undo all: {summary}"),
-                Some(number) => format!("undo to {number}: {summary}"),
-                None => summary,
+            summary: match (update.undo_to, update.reverts) {
+                (Some(0), _) => format!("undo all: {summary}"),
+                (Some(number), _) => format!("undo to {number}: {summary}"),
+                (None, Some(number)) => format!("undo of {number}: {summary}"),
+                (None, None) => summary,
             },
             undo_to: update.undo_to,
             request: update.key,
             reason: update.reason,
             at: Timestamp::now(),
             applied: None,
+            edits,
+            reverts: update.reverts,
+            // Older members would drop these fields.
+            is_rescue: update.is_rescue && level >= Level::SIX,
+            intent: update.intent.filter(|_| level >= Level::SIX),
             watch: build_watch(level, update.check, &compared.answer.comparison.changes),
         };
 

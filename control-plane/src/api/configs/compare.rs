@@ -215,23 +215,12 @@ impl Api {
 
     /// Loads the set of the newest revision, and updates it with what has happened since it was
     /// stored.
-    async fn load_current_set(
+    pub(super) async fn load_current_set(
         &self,
         group: &GroupName,
         newest: Option<&ConfigRevision>,
     ) -> Result<ConfigSet, Fault> {
-        let mut set = self
-            .load_config_set(group, newest.map(|revision| revision.set))
-            .await?;
-
-        // Once the revision is written to Kong, `applied` holds the ids that Kong rejected. Only
-        // these are still to be created; the set's other pending writes are done.
-        if let Some(revision) = newest
-            && let Some(refused_by_kong) = &revision.applied
-        {
-            let was_refused = |id: &str| refused_by_kong.contains_key(id);
-            set.mark_applied(was_refused);
-        }
+        let mut set = self.load_written_set(group, newest).await?;
 
         // A plugin that was removed and installed anew has lost its former configurations.
         self.consensus.with_state(|state| {
@@ -244,6 +233,28 @@ impl Api {
                 set.forget(|entry| is_outdated(record, &entry.name, stored_at));
             }
         });
+        Ok(set)
+    }
+
+    /// Loads the set of a revision, without the writes that Kong has got.
+    pub(super) async fn load_written_set(
+        &self,
+        group: &GroupName,
+        revision: Option<&ConfigRevision>,
+    ) -> Result<ConfigSet, Fault> {
+        let mut set = self
+            .load_config_set(group, revision.map(|revision| revision.set))
+            .await?;
+
+        // Once the revision is written to Kong, `applied` holds the ids that Kong rejected. Only
+        // these are still to be created; the set's other pending writes are done.
+        if let Some(revision) = revision
+            && let Some(refused_by_kong) = &revision.applied
+        {
+            let was_refused = |id: &str| refused_by_kong.contains_key(id);
+            set.mark_applied(was_refused);
+        }
+
         Ok(set)
     }
 

@@ -5,8 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use kctl_admission::change::is_harm_seen;
 use kctl_core::state::ClusterState;
+use kctl_core::state::changes::effects::{self, Part, has_ended_harm};
 use kctl_core::state::configs::is_outdated;
+use kctl_core::state::model::Group;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_kong_config::exchange;
 use kctl_shared::codes::Code;
@@ -14,7 +17,9 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
+use kctl_views::ViewSources;
 
 use super::{ConfigUpdate, parse_allowed_group};
 use crate::api::{Api, request};
@@ -48,19 +53,23 @@ impl Api {
             .with_state(|state| find_target(state, &group, request.to))
             .ok_or_else(|| revision_not_found(&group, request.to))?;
 
+        if request.to == UNSPECIFIED {
+            self.consensus
+                .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
+        }
+        let restore = self.build_restore_request(&group, &target).await?;
+
         Ok(ConfigUpdate {
-            request: self.build_restore_request(&group, &target).await?,
-            group,
-            key,
             reason,
             undo_to: Some(target.number),
             dry_run: request.dry_run,
-            // An undo has no preconditions: neither an approved plan, nor an expected revision.
-            approved_fingerprint: None,
-            base: None,
+            is_rescue: self
+                .publisher
+                .view(|sources| is_rescue(sources, &group, target.number)),
             // If traffic suffers after an undo, only report that. A rollback would bring back the
             // configurations that the user wants to get rid of.
             check: TrafficCheck::Report,
+            ..ConfigUpdate::new(group, restore, key)
         })
     }
 
@@ -134,6 +143,50 @@ impl Api {
             current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
         });
     }
+}
+
+/// Rejects the undo of the newest revision if that has ended harm. A retry finds its own revision
+/// there, and passes.
+fn ensure_no_return_to_harm(
+    state: &ClusterState,
+    group: &GroupName,
+    key: &RequestKey,
+) -> Result<(), Fault> {
+    let Some(Group { configs, .. }) = state.groups.get(group) else {
+        return Ok(());
+    };
+    let is_retry = configs
+        .revisions
+        .iter()
+        .any(|revision| revision.request == *key);
+    match &configs.revisions[..] {
+        [.., harmful, newest] if !is_retry && has_ended_harm(configs, newest) => {
+            let number = harmful.number;
+            let message = format!("revision {number} was taken back because it harmed clients");
+            let hint = format!(
+                "to find another change: {}; to return to it anyway: {}",
+                SuggestedCommand::new("history").group(group),
+                SuggestedCommand::new("config undo")
+                    .arg("--to")
+                    .arg(number)
+                    .group(group)
+            );
+            Err(Fault::new(Code::UNDO_RETURNS_TO_HARM, message).hint(hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a revision after `target` may be harming clients.
+fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> bool {
+    let Some(group) = sources.state.groups.get(name) else {
+        return false;
+    };
+    effects::list(sources.state, group, &group.changes)
+        .into_iter()
+        .filter(|effect| effect.undone_by.is_none())
+        .filter(|effect| matches!(effect.part, Part::Configs(revision) if revision.number > target))
+        .any(|effect| is_harm_seen(sources, name, effect.plugin, effect.part))
 }
 
 /// Finds revision `to`, or by default the one before the newest.

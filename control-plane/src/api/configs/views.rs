@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_core::state::CONTROL_PLANE;
 use kctl_core::state::configs::ConfigRevision;
-use kctl_kong_config::compare::{Action, Change, Comparison};
+use kctl_core::state::model::Group;
+use kctl_kong_config::compare::{Action, Change, Comparison, FieldChange};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_rollout::traffic::summary::OLDER_MEMBER;
@@ -50,21 +52,22 @@ pub(super) fn config_view(
 }
 
 pub(super) fn change_view(change: &Change) -> v1::ConfigChange {
-    let fields = change.fields.iter().map(|field| {
-        let masked = field.masked();
-        v1::ConfigFieldChange {
-            path: masked.path,
-            old: masked.old.to_string(),
-            new: masked.new.to_string(),
-        }
-    });
     v1::ConfigChange {
         action: change.action.into(),
         id: change.id.clone(),
         plugin: change.plugin.clone(),
         scope: change.names.describe(),
         instance_name: change.instance_name.clone().unwrap_or_default(),
-        fields: fields.collect(),
+        fields: change.fields.iter().map(field_view).collect(),
+    }
+}
+
+pub(super) fn field_view(field: &FieldChange) -> v1::ConfigFieldChange {
+    let masked = field.masked();
+    v1::ConfigFieldChange {
+        path: masked.path,
+        old: masked.old.to_string(),
+        new: masked.new.to_string(),
     }
 }
 
@@ -78,7 +81,7 @@ pub(super) fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     }
 }
 
-pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView {
+pub(super) fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
     // Once a revision is applied, `applied` holds the configurations that Kong rejected.
     let refused = revision
         .applied
@@ -100,6 +103,18 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
         // Only a cluster with older members stores a revision without a watch.
         OLDER_MEMBER.into()
     };
+    let change = group.change_of_revision(revision.number);
+    let is_automatic = change.is_some_and(|change| {
+        change
+            .steps
+            .iter()
+            .any(|step| step.rollback == Some(revision.number))
+    });
+    let author = match change {
+        _ if is_automatic => CONTROL_PLANE,
+        Some(change) => &change.author,
+        None => "",
+    };
     v1::ConfigRevisionView {
         number: revision.number,
         count: revision.count,
@@ -116,6 +131,9 @@ pub(super) fn revision_view(revision: &ConfigRevision) -> v1::ConfigRevisionView
         harm: outcome.harm.as_ref().map(error),
         undo_error: outcome.undo_failure.as_ref().map(error),
         undo_to: revision.undo_to,
+        change: change.map_or(0, |change| change.number),
+        author: author.to_owned(),
+        what: revision.describe(),
     }
 }
 

@@ -31,7 +31,7 @@ impl FieldChange {
 }
 
 /// Compares two entities in their canonical form.
-pub(super) fn diff(old: &Value, new: &Value, secrets: &Secrets) -> Vec<FieldChange> {
+pub(crate) fn diff(old: &Value, new: &Value, secrets: &Secrets) -> Vec<FieldChange> {
     let mut changes = Vec::new();
     collect_changes(&mut Vec::new(), old, new, secrets, &mut changes);
     changes.shrink_to_fit();

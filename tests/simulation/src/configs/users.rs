@@ -89,6 +89,10 @@ impl World {
                 .collect(),
             summary: String::new(),
             undo_to: None,
+            edits: None,
+            reverts: None,
+            is_rescue: false,
+            intent: None,
             request: RequestKey {
                 id: format!("configs-{serial}"),
                 // Any hash of the body will do, because the id is unique.

@@ -8,6 +8,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 
 use crate::state::access::AccessChange;
+use crate::state::changes;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
 use crate::state::operation::Verdict;
@@ -68,6 +69,9 @@ fn has_arrived_during(state: &ClusterState, operation: &OperationId, node: &Node
 pub(super) fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::StartOperation { operation } => state.requests.contains_key(&operation.request_id),
+        Command::StartChange { group, change, .. } => {
+            matches!(changes::find_repeated(state, group, change), Ok(Some(_)))
+        }
         Command::Intervene { request, .. } => state.requests.contains_key(&request.id),
         // A provisional release was uploaded only for a dry run. A new upload replaces it, and so
         // is no repetition.

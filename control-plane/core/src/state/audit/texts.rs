@@ -16,7 +16,7 @@ use kctl_shared::operation_id::OperationId;
 
 use super::AuditDraft;
 use crate::state::command::Command;
-use crate::state::configs::WatchOutcome;
+use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::operation::Operation;
 use crate::state::stored::audit::join_with_commas;
 
@@ -40,13 +40,25 @@ pub(super) fn describe_start(operation: &Operation) -> AuditDraft {
             ..operation_subject(&operation.id)
         },
         reason: operation.reason.clone(),
-        // The id of a batch is the request id of the command that started all its operations.
-        request_id: operation
-            .batch
-            .clone()
-            .unwrap_or_else(|| operation.request_id.clone()),
+        request_id: operation.command_id().to_owned(),
         detail: format!("{} {}{confirmation}", operation.version, operation.release),
         who: None,
+    }
+}
+
+/// Turns the draft of a revision into one for each plugin that it is known to edit.
+pub(super) fn split_by_plugin(draft: AuditDraft, revision: &ConfigRevision) -> Vec<AuditDraft> {
+    let mut drafts = Vec::new();
+    for (plugin, edits) in revision.edits.iter().flat_map(|edits| &edits.by_plugin) {
+        let mut own = draft.clone();
+        own.subject.plugin.clone_from(plugin);
+        own.detail = format!("{}; {}", draft.detail, edits.describe(plugin).join("; "));
+        drafts.push(own);
+    }
+    if drafts.is_empty() {
+        vec![draft]
+    } else {
+        drafts
     }
 }
 
@@ -98,6 +110,27 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
         // Never reached. The caller describes each operation of a batch with `describe_start`, and
         // the arrivals and departures of containers get no records.
         Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
+        Command::StartChange { group, change, .. } => {
+            let tasks: Vec<_> = change.steps.iter().map(|step| step.task.as_str()).collect();
+            let detail = format!("{}: {}", change.kind, tasks.join("; "));
+            AuditDraft {
+                request_id: change.request.id.clone(),
+                ..AuditDraft::new("change.start", group_subject(group), detail)
+                    .with_reason(&change.reason)
+            }
+        }
+        Command::AdvanceChange {
+            group,
+            change,
+            step,
+            failure,
+        } => {
+            let detail = match failure {
+                None => format!("change {change}: step {step} has started"),
+                Some(failure) => format!("change {change} stops at step {step}: {}", failure.code),
+            };
+            AuditDraft::new("change.advance", group_subject(group), detail)
+        }
         Command::Dispatch {
             operation,
             step,

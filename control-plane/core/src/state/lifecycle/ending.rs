@@ -7,7 +7,7 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
@@ -15,6 +15,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Failure;
 
+use crate::state::changes::Change;
 use crate::state::churn;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin};
@@ -158,8 +159,21 @@ fn record_installed_release(plugin: &mut Plugin, at: LogStamp, operation: &Opera
 }
 
 fn forget_oldest_operations(state: &mut ClusterState) {
-    while state.ended.len() > KEPT_OPERATIONS {
-        let oldest = state.ended.remove(0);
+    let excess = state.ended.len().saturating_sub(KEPT_OPERATIONS);
+    if excess == 0 {
+        return;
+    }
+    // A busy group must not displace the history of a quiet one.
+    let parts_of_changes: BTreeSet<_> = state
+        .groups
+        .values()
+        .flat_map(|group| &group.changes)
+        .flat_map(Change::operations)
+        .collect();
+    for oldest in state
+        .ended
+        .extract_if(..excess, |id| !parts_of_changes.contains(id))
+    {
         state.operations.remove(&oldest);
         state
             .requests

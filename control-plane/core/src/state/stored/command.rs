@@ -27,6 +27,7 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::access_change::AccessChange;
+use super::changes::Change;
 use super::configs::{ConfigRevision, WatchOutcome};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
@@ -88,6 +89,21 @@ pub enum Command {
     StartOperation { operation: Box<Operation> },
     /// Starts all of these operations, or none.
     StartBatch { operations: Vec<Operation> },
+    /// Records a change whose steps the leader will start. From feature level 6.
+    StartChange {
+        group: GroupName,
+        change: Box<Change>,
+        /// For an undo: how many operations and revisions the undone change had in its plan.
+        undone_parts: usize,
+    },
+    /// The leader has started this step of a change. With a `failure`, it has given the step up,
+    /// and starts no later one.
+    AdvanceChange {
+        group: GroupName,
+        change: u32,
+        step: usize,
+        failure: Option<Fault>,
+    },
     /// Lets nodes of the current step act.
     Dispatch {
         operation: OperationId,

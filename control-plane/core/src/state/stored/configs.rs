@@ -70,6 +70,57 @@ pub struct ConfigRevision {
     /// `None` below feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<RevisionWatch>,
+    /// What the revision changes in Kong. This and the next fields are set from feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edits: Option<Edits>,
+    /// The revision that this one takes back. Unlike with `undo_to`, later ones stay in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reverts: Option<u32>,
+    /// A person took configurations back while clients were harmed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rescue: bool,
+    /// See [`super::changes::Change::intent`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intent: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edits {
+    pub by_plugin: BTreeMap<String, PluginEdits>,
+    /// The sealed file with all edits and their values. Secrets are masked in it.
+    pub values: Digest,
+}
+
+/// The configurations of one plugin that a revision creates, updates or deletes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PluginEdits {
+    pub first: Vec<Edit>,
+    /// How many there are besides `first`.
+    pub more: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    /// Such as "service shop" or "global".
+    pub scope: String,
+    /// "created", "deleted", or the names of the updated fields.
+    pub what: String,
+}
+
+impl PluginEdits {
+    /// One line for each edit, such as "key-auth, service shop: key_names". The audit log has
+    /// these lines, so they are part of the format.
+    pub fn describe(&self, plugin: &str) -> Vec<String> {
+        let mut lines: Vec<_> = self
+            .first
+            .iter()
+            .map(|edit| format!("{plugin}, {}: {}", edit.scope, edit.what))
+            .collect();
+        if self.more > 0 {
+            lines.push(format!("{plugin}: {} more", self.more));
+        }
+        lines
+    }
 }
 
 /// The watch of a revision on traffic.
@@ -98,6 +149,27 @@ pub struct WatchOutcome {
 }
 
 impl ConfigRevision {
+    pub fn is_undo(&self) -> bool {
+        self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    /// The harm for which the leader undoes the revision, or has undone it.
+    pub fn harm(&self) -> Option<&Failure> {
+        self.outcome()?.harm.as_ref()
+    }
+
+    /// One line for each edit. Without known edits, only their number.
+    pub fn describe(&self) -> Vec<String> {
+        let by_plugin = self.edits.iter().flat_map(|edits| &edits.by_plugin);
+        let lines: Vec<_> = by_plugin
+            .flat_map(|(plugin, edits)| edits.describe(plugin))
+            .collect();
+        if lines.is_empty() {
+            return vec![format!("configurations: {}", self.summary)];
+        }
+        lines
+    }
+
     pub fn outcome(&self) -> Option<&WatchOutcome> {
         self.watch.as_ref()?.outcome.as_ref()
     }
@@ -121,6 +193,30 @@ impl ConfigRevision {
 }
 
 impl Configs {
+    pub fn revision(&self, number: u32) -> Option<&ConfigRevision> {
+        self.revisions
+            .iter()
+            .rfind(|revision| revision.number == number)
+    }
+
+    pub fn revision_before(&self, revision: &ConfigRevision) -> Option<&ConfigRevision> {
+        self.revision(revision.number.checked_sub(1)?)
+    }
+
+    /// The plugins whose configurations the revision changes. If its edits are unknown, all plugins
+    /// that it may have changed.
+    pub fn list_edited_plugins<'a>(&'a self, revision: &'a ConfigRevision) -> BTreeSet<&'a str> {
+        if let Some(edits) = &revision.edits {
+            return edits.by_plugin.keys().map(String::as_str).collect();
+        }
+        self.revision_before(revision)
+            .into_iter()
+            .chain([revision])
+            .flat_map(|revision| &revision.plugins)
+            .map(String::as_str)
+            .collect()
+    }
+
     pub fn newest(&self) -> Option<&ConfigRevision> {
         self.revisions.last()
     }

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Access;
 use super::audit::Audit;
+use super::changes::Change;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
@@ -40,7 +41,7 @@ pub use node::{
 pub use release::{Release, RockOrigin};
 
 /// Ended operations that are kept for `operation list`; the oldest go first, and their request ids
-/// with them.
+/// with them. An older one stays while a kept change refers to it.
 pub const KEPT_OPERATIONS: usize = 500;
 /// Of those, the newest ones that keep what each node did in each step. Older ones keep only what
 /// went wrong.
@@ -161,6 +162,27 @@ pub struct Group {
     /// Public keys. If there are any, only releases that one of them signed may be installed.
     #[serde(default)]
     pub signers: BTreeSet<String>,
+    /// What the latest commands did, oldest first. From feature level 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Change>,
+}
+
+impl Group {
+    pub fn change(&self, number: u32) -> Option<&Change> {
+        self.changes.iter().rfind(|change| change.number == number)
+    }
+
+    pub fn change_of_operation(&self, id: &OperationId) -> Option<&Change> {
+        self.changes
+            .iter()
+            .rfind(|change| change.operations().any(|own| own == id))
+    }
+
+    pub fn change_of_revision(&self, number: u32) -> Option<&Change> {
+        self.changes
+            .iter()
+            .rfind(|change| change.revisions().any(|own| own == number))
+    }
 }
 
 /// A plugin in a group: the release that nodes have while no operation runs, and the operation that
@@ -286,13 +308,17 @@ impl ClusterState {
             .collect()
     }
 
-    /// The artifacts with saved entities or sets of configurations.
+    /// The artifacts that have values of configurations.
     pub fn sealed_artifacts(&self) -> BTreeSet<Digest> {
-        let sets = self
-            .groups
-            .values()
-            .flat_map(|group| group.configs.revisions.iter().map(|revision| revision.set));
-        self.saved_entities().into_iter().chain(sets).collect()
+        let mut digests = self.saved_entities();
+        for group in self.groups.values() {
+            for revision in &group.configs.revisions {
+                digests.insert(revision.set);
+                digests.extend(revision.edits.as_ref().map(|edits| edits.values));
+            }
+            digests.extend(group.changes.iter().filter_map(|change| change.requests));
+        }
+        digests
     }
 
     /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot

@@ -143,6 +143,11 @@ pub enum EntityWork {
 }
 
 impl Operation {
+    /// The request id of the command that started the operation, alone or in a batch.
+    pub fn command_id(&self) -> &str {
+        self.batch.as_ref().unwrap_or(&self.request_id)
+    }
+
     /// Whether the preflight on this node tests the release in a second, temporary Kong.
     pub fn needs_scratch_kong_on(&self, node: &NodeId) -> bool {
         match self.policy.preflight {

@@ -31,6 +31,14 @@ pub enum Event {
     OperationStarted {
         operation: OperationId,
     },
+    ChangeStarted {
+        group: GroupName,
+        change: u32,
+    },
+    ChangeAdvanced {
+        group: GroupName,
+        change: u32,
+    },
     /// The nodes may now act.
     Dispatched {
         operation: OperationId,

@@ -1,0 +1,206 @@
+//! Plans a change of several steps: the record for the log, and the requests that the leader will
+//! make for each step. Those have values of configurations, so they stay out of the log.
+//!
+//! A step's requests are admitted like any other, once it is the step's turn.
+
+mod undo;
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::batch::MAX_BATCH;
+use kctl_core::state::changes::{Change, ChangeStep};
+use kctl_core::state::operation::RequestKey;
+use kctl_shared::attention::join_names;
+use kctl_shared::change::{ChangeKind, ChangeStepKind};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::plural;
+use kctl_shared::proto::v1;
+
+pub use self::undo::{conflict, is_harm_seen, plan_undo};
+use crate::request;
+
+const MAX_STEPS: usize = 64;
+const MAX_INTENT_BYTES: usize = 128;
+
+#[derive(Debug)]
+pub struct ChangePlan {
+    pub group: GroupName,
+    pub change: Change,
+    /// One for each step of `change`. Those of `Abort` and `Revert` are empty.
+    pub requests: Vec<v1::ChangeStepRequest>,
+    /// For an undo: how many operations and revisions the undone change has.
+    pub undone_parts: usize,
+    pub warnings: Vec<String>,
+}
+
+/// Checks the form of a client's steps.
+pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
+    let count = request.steps.len();
+    if !(1..=MAX_STEPS).contains(&count) {
+        return Err(invalid(format!(
+            "a change has 1 to {MAX_STEPS} steps, not {count}"
+        )));
+    }
+    let intent = parse_intent(&request.intent)?;
+    let key = RequestKey {
+        id: request::parse_request_id(&request.request_id)?,
+        // A repeated `apply` lacks the steps that are done, but has the same intent.
+        body: intent
+            .clone()
+            .unwrap_or_else(|| request::body_hash(&request)),
+    };
+    let only_undoes = request.steps.iter().all(|step| !step.undos.is_empty());
+    let kind = if only_undoes {
+        ChangeKind::Undo
+    } else {
+        ChangeKind::Apply
+    };
+    let change = Change {
+        intent,
+        ..Change::new(kind, key, request::parse_reason(&request.reason)?)
+    };
+
+    let mut plan = ChangePlan::new(request::parse_group(&request.group)?, change);
+    for step in request.steps {
+        plan.add_step(describe_step(&step)?, step);
+    }
+    Ok(plan)
+}
+
+pub fn parse_intent(intent: &str) -> Result<Option<String>, Fault> {
+    if intent.len() > MAX_INTENT_BYTES {
+        let message = format!("an intent has at most {MAX_INTENT_BYTES} bytes");
+        return Err(Fault::new(Code::INVALID_REQUEST, message).hint("send a hash"));
+    }
+    Ok((!intent.is_empty()).then(|| intent.to_owned()))
+}
+
+/// The request id of a step's batch, revision or only install.
+pub fn step_id(group: &GroupName, change: &Change, step: usize) -> String {
+    request::derive_request_id(&change.request.id, group.as_str(), &step.to_string())
+}
+
+impl ChangePlan {
+    fn new(group: GroupName, change: Change) -> Self {
+        Self {
+            group,
+            change,
+            requests: Vec::new(),
+            undone_parts: 0,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Appends a step, and gives its requests their ids, and the change's group and reason.
+    fn add_step(&mut self, mut step: ChangeStep, mut requests: v1::ChangeStepRequest) {
+        let id = step_id(&self.group, &self.change, self.requests.len());
+        let group = self.group.to_string();
+        let reason = &self.change.reason;
+        for install in &mut requests.installs {
+            install.request_id.clone_from(&id);
+            install.group.clone_from(&group);
+            install.reason.clone_from(reason);
+            install.rehearse = false;
+        }
+        for removal in &mut requests.removals {
+            removal.group.clone_from(&group);
+            removal.reason.clone_from(reason);
+        }
+        for undo in &mut requests.undos {
+            // Not all undos can join a batch, so each has an id of its own.
+            undo.request_id = request::derive_request_id(&id, &group, &undo.plugin);
+            undo.group.clone_from(&group);
+            undo.reason.clone_from(reason);
+            step.request_ids.insert(undo.request_id.clone());
+        }
+        step.request_ids.insert(id);
+        self.change.steps.push(step);
+        self.requests.push(requests);
+    }
+}
+
+fn describe_step(step: &v1::ChangeStepRequest) -> Result<ChangeStep, Fault> {
+    match (
+        &step.installs[..],
+        &step.configs,
+        &step.removals[..],
+        &step.undos[..],
+    ) {
+        (installs @ [_, ..], None, [], []) => describe_plugin_step(
+            ChangeStepKind::Install,
+            "install",
+            installs.iter().map(|install| &install.plugin),
+        ),
+        ([], Some(configs), [], []) => describe_config_step(configs),
+        ([], None, removals @ [_, ..], []) => describe_plugin_step(
+            ChangeStepKind::Remove,
+            "remove",
+            removals.iter().map(|removal| &removal.plugin),
+        ),
+        ([], None, [], undos @ [_, ..]) => describe_plugin_step(
+            ChangeStepKind::Return,
+            "restore the former release of",
+            undos.iter().map(|undo| &undo.plugin),
+        ),
+        _ => Err(invalid(
+            "a step has exactly one of installs, configs, removals and undos",
+        )),
+    }
+}
+
+fn describe_plugin_step<'a>(
+    kind: ChangeStepKind,
+    verb: &str,
+    names: impl Iterator<Item = &'a String>,
+) -> Result<ChangeStep, Fault> {
+    let mut plugins = BTreeSet::new();
+    for name in names {
+        if !plugins.insert(request::parse_plugin(name)?.to_string()) {
+            return Err(
+                Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
+                    .hint("name it once"),
+            );
+        }
+    }
+    if plugins.len() > MAX_BATCH {
+        return Err(invalid(format!("a step takes at most {MAX_BATCH} plugins")));
+    }
+    Ok(build_step(kind, verb, plugins))
+}
+
+fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Fault> {
+    if step.planned.is_empty() {
+        return Ok(ChangeStep {
+            task: "write the configurations".into(),
+            ..ChangeStep::new(ChangeStepKind::Configure)
+        });
+    }
+    let plugins = step
+        .planned
+        .iter()
+        .map(|change| change.plugin.clone())
+        .collect();
+    let verb = format!(
+        "write {} of",
+        plural::count(step.planned.len(), "configuration")
+    );
+    let step = build_step(ChangeStepKind::Configure, &verb, plugins);
+    // The names go into the log before Kong has checked them.
+    request::parse_reason(&step.task).map_err(|_| invalid("a planned change names no plugin"))?;
+    Ok(step)
+}
+
+fn build_step(kind: ChangeStepKind, verb: &str, plugins: BTreeSet<String>) -> ChangeStep {
+    ChangeStep {
+        task: format!("{verb} {}", join_names(&Vec::from_iter(&plugins))),
+        plugins,
+        ..ChangeStep::new(kind)
+    }
+}
+
+fn invalid(message: impl Into<String>) -> Fault {
+    Fault::new(Code::INVALID_REQUEST, message)
+        .hint("see ChangeStepRequest in the API's description")
+}

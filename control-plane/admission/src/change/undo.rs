@@ -1,0 +1,501 @@
+//! Plans the undo of a whole change.
+//!
+//! The undo takes the change's steps back, the last one first. So Kong only passes through states
+//! that it had during the change: a plugin returns before its replacement goes, and a release goes
+//! only after the values that need it.
+//!
+//! A running operation is aborted first. It may succeed before the abort arrives, so it also gets
+//! the step that takes it back. After an abort, that step has nothing to do.
+//!
+//! Whether a configuration conflicts with a later change depends on its values. Those are not in
+//! the state, so the API checks that.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::changes::effects::{self, Effect, Part, history_of};
+use kctl_core::state::changes::{self, Change, ChangeStep};
+use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_core::state::model::{Group, Plugin};
+use kctl_core::state::operation::{Operation, OperationKind, RequestKey};
+use kctl_core::state::rejections::unknown_group;
+use kctl_core::state::target::Target;
+use kctl_rollout::traffic;
+use kctl_shared::change::{ChangeKind, ChangeStepKind};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::proto::v1;
+use kctl_shared::suggestion::SuggestedCommand;
+use kctl_views::ViewSources;
+
+use super::{ChangePlan, build_step, describe_step};
+use crate::{hybrid, request};
+
+/// The value of `UndoChangeRequest::id` for the newest change.
+const NEWEST: u32 = 0;
+
+/// For a retry, the plan has no steps: the caller finds the change of the first try by its key.
+pub fn plan_undo(
+    sources: ViewSources<'_>,
+    request: &v1::UndoChangeRequest,
+) -> Result<ChangePlan, Fault> {
+    let state = sources.state;
+    let name = request::parse_group(&request.group)?;
+    let key = RequestKey {
+        id: request::parse_request_id(&request.request_id)?,
+        body: request::body_hash(request),
+    };
+    let change = Change::new(
+        ChangeKind::Undo,
+        key,
+        request::parse_reason(&request.reason)?,
+    );
+    let mut plan = ChangePlan::new(name.clone(), change);
+    if changes::find_repeated(state, &name, &plan.change)?.is_some() {
+        return Ok(plan);
+    }
+
+    let group = state
+        .groups
+        .get(&name)
+        .ok_or_else(|| unknown_group(&name))?;
+    let mut lasting = effects::list(state, group, &group.changes);
+    lasting.retain(|effect| effect.undone_by.is_none());
+    let planner = Planner {
+        sources,
+        request,
+        name: &name,
+        group,
+        undone: find_change(&name, group, request.id)?,
+        lasting,
+    };
+    planner.fill(&mut plan)?;
+    Ok(plan)
+}
+
+fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Change, Fault> {
+    if id != NEWEST {
+        return group.change(id).ok_or_else(|| changes::not_found(name, id));
+    }
+    group.changes.last().ok_or_else(|| {
+        Fault::new(
+            Code::NOTHING_TO_UNDO,
+            format!("group {name} has no changes"),
+        )
+        .hint(SuggestedCommand::new("history").group(name))
+    })
+}
+
+struct Planner<'a> {
+    sources: ViewSources<'a>,
+    request: &'a v1::UndoChangeRequest,
+    name: &'a GroupName,
+    group: &'a Group,
+    undone: &'a Change,
+    /// The effects of all changes that no undo has taken back, newest first.
+    lasting: Vec<Effect<'a>>,
+}
+
+impl<'a> Planner<'a> {
+    fn fill(&self, plan: &mut ChangePlan) -> Result<(), Fault> {
+        let effects = self.select_effects()?;
+        self.ensure_no_return_to_harm(&effects)?;
+        self.add_abort(plan, &effects);
+        for of_step in effects.chunk_by(|a, b| a.step == b.step) {
+            match of_step[0].part {
+                Part::Configs(revision) => self.add_revert(plan, revision, of_step)?,
+                Part::Release(_) => self.add_returns_and_removals(plan, of_step)?,
+            }
+        }
+        if plan.change.steps.is_empty() {
+            return Err(self.explain_nothing_to_undo());
+        }
+
+        plan.change.undoes = Some(self.undone.number);
+        plan.change.is_rescue = effects
+            .iter()
+            .any(|effect| is_harm_seen(self.sources, self.name, effect.plugin, effect.part));
+        plan.undone_parts = self.undone.count_parts();
+        Ok(())
+    }
+
+    /// The effects to take back, newest first.
+    fn select_effects(&self) -> Result<Vec<Effect<'a>>, Fault> {
+        let number = self.undone.number;
+        let wanted = &self.request.plugins;
+        for plugin in wanted {
+            if !self
+                .undone
+                .steps
+                .iter()
+                .any(|step| step.plugins.contains(plugin))
+            {
+                let message = format!("change {number} did not touch {plugin:?}");
+                return Err(Fault::new(Code::NOTHING_TO_UNDO, message)
+                    .hint(self.suggest("history", number)));
+            }
+        }
+        let mut effects = self.lasting.clone();
+        effects.retain(|effect| effect.change.number == number);
+        effects.retain(|effect| {
+            wanted.is_empty() || wanted.iter().any(|plugin| plugin == effect.plugin)
+        });
+        Ok(effects)
+    }
+
+    fn ensure_no_return_to_harm(&self, effects: &[Effect<'_>]) -> Result<(), Fault> {
+        let cure = effects
+            .iter()
+            .find(|effect| effect.has_ended_harm(self.sources.state, self.group));
+        if cure.is_none() && !self.undone.is_rescue {
+            return Ok(());
+        }
+        let message = format!(
+            "change {} ended harm to clients, which its undo would bring back",
+            self.undone.number
+        );
+        let mut hint = format!(
+            "to find another change: {}",
+            SuggestedCommand::new("history").group(self.name)
+        );
+        if let Some(command) = cure.and_then(|effect| self.suggest_explicit_return(effect)) {
+            hint += &format!("; to return anyway: {command}");
+        }
+        Err(Fault::new(Code::UNDO_RETURNS_TO_HARM, message).hint(hint))
+    }
+
+    fn suggest_explicit_return(&self, effect: &Effect<'_>) -> Option<SuggestedCommand> {
+        let (command, revision) = match effect.part {
+            Part::Release(operation) => (
+                SuggestedCommand::new("plugin undo")
+                    .arg(effect.plugin)
+                    .all_nodes(),
+                self.find_former_revision(operation)?,
+            ),
+            Part::Configs(revision) => (
+                SuggestedCommand::new("config undo"),
+                self.group.configs.revision_before(revision)?.number,
+            ),
+        };
+        Some(command.arg("--to").arg(revision).group(self.name))
+    }
+
+    fn add_abort(&self, plan: &mut ChangePlan, effects: &[Effect<'_>]) {
+        let plugins: BTreeSet<_> = list_operations(effects)
+            .filter(|operation| !operation.phase.has_ended())
+            .map(|operation| operation.plugin.to_string())
+            .collect();
+        if !plugins.is_empty() || self.undone.next_step().is_some() {
+            let task = format!("abort change {}", self.undone.number);
+            let step = ChangeStep {
+                task,
+                plugins,
+                ..ChangeStep::new(ChangeStepKind::Abort)
+            };
+            plan.add_step(step, v1::ChangeStepRequest::default());
+        }
+    }
+
+    fn add_revert(
+        &self,
+        plan: &mut ChangePlan,
+        revision: &ConfigRevision,
+        effects: &[Effect<'_>],
+    ) -> Result<(), Fault> {
+        let mut plugins = BTreeSet::new();
+        for Effect { plugin, .. } in effects {
+            let was_removed = is_suspended(self.sources.state, self.group, plugin)
+                || is_outdated(self.group, plugin, revision.at);
+            let returns_first = plan
+                .requests
+                .iter()
+                .flat_map(|step| &step.undos)
+                .any(|undo| undo.plugin == *plugin);
+            if was_removed && !returns_first {
+                plan.warnings.push(format!(
+                    "{plugin} was removed since, so its configurations are left out"
+                ));
+            } else {
+                plugins.insert((*plugin).to_owned());
+            }
+        }
+        if plugins.is_empty() {
+            return Ok(());
+        }
+        if revision.number > 1 && self.group.configs.revision_before(revision).is_none() {
+            return Err(self.explain_forgotten("the configurations"));
+        }
+        let step = ChangeStep {
+            reverts: Some(revision.number),
+            ..build_step(
+                ChangeStepKind::Revert,
+                "restore the former configurations of",
+                plugins,
+            )
+        };
+        plan.add_step(step, v1::ChangeStepRequest::default());
+        Ok(())
+    }
+
+    /// Former releases return first, because a newer one may need a plugin that came with it.
+    fn add_returns_and_removals(
+        &self,
+        plan: &mut ChangePlan,
+        effects: &[Effect<'_>],
+    ) -> Result<(), Fault> {
+        let mut returns = v1::ChangeStepRequest::default();
+        let mut removals = v1::ChangeStepRequest::default();
+        for operation in list_operations(effects) {
+            if !self.needs_undo(operation)? {
+                continue;
+            }
+            if operation.former_release().is_some() {
+                returns.undos.push(self.build_return(operation)?);
+                plan.warnings.extend(self.warn_of_later_values(operation));
+            } else {
+                removals.removals.push(self.build_removal(operation)?);
+            }
+        }
+        for requests in [returns, removals] {
+            if requests != v1::ChangeStepRequest::default() {
+                plan.add_step(describe_step(&requests)?, requests);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the group has the operation's result. It is no conflict if it has the former release.
+    fn needs_undo(&self, operation: &Operation) -> Result<bool, Fault> {
+        if !operation.phase.has_ended() {
+            return Ok(true);
+        }
+        let installed = self
+            .group
+            .plugins
+            .get(&operation.plugin)
+            .and_then(Plugin::installed);
+        let later = self
+            .list_later(operation)
+            .find(|effect| matches!(effect.part, Part::Release(_)));
+        let is_as_left = match operation.kind {
+            // A later removal has replaced the configurations that this one saved.
+            OperationKind::Remove => installed.is_none() && later.is_none(),
+            _ if installed == operation.former_release() => return Ok(false),
+            _ => installed == Some(operation.subject_release()),
+        };
+        if is_as_left {
+            return Ok(true);
+        }
+        let subject = format!("the release of {}", operation.plugin);
+        Err(conflict(
+            self.name,
+            self.undone,
+            later.map(|effect| effect.change),
+            operation.plugin.as_str(),
+            &subject,
+        ))
+    }
+
+    fn build_return(&self, operation: &Operation) -> Result<v1::UndoRequest, Fault> {
+        let to = self
+            .find_former_revision(operation)
+            .ok_or_else(|| self.explain_forgotten(operation.plugin.as_str()))?;
+        Ok(v1::UndoRequest {
+            plugin: operation.plugin.to_string(),
+            to,
+            target: Some(self.build_target(operation)),
+            force_config: self.request.force_config,
+            force_migrations: self.request.force_migrations,
+            ..Default::default()
+        })
+    }
+
+    /// The revision of the plugin that was the newest when the operation began.
+    fn find_former_revision(&self, operation: &Operation) -> Option<u32> {
+        let history = history_of(self.group, &operation.plugin);
+        let end = if operation.phase.has_ended() {
+            history
+                .iter()
+                .position(|revision| revision.operation == operation.id)?
+        } else {
+            history.len()
+        };
+        history[..end].last().map(|revision| revision.number)
+    }
+
+    fn build_removal(&self, operation: &Operation) -> Result<v1::RemoveRequest, Fault> {
+        let plugin = &operation.plugin;
+        if operation.adopt && operation.phase.has_ended() {
+            let message = format!(
+                "change {} took over a copy of {plugin} that kctl had not installed, and cannot restore it",
+                self.undone.number
+            );
+            return Err(
+                Fault::new(Code::UNDO_REMOVES, message).hint(hybrid::removal_hint(
+                    &self.sources,
+                    self.name,
+                    plugin,
+                )),
+            );
+        }
+        if let Some(later) = self.find_later_configuration(operation) {
+            let subject = format!("configurations of {plugin}");
+            return Err(conflict(
+                self.name,
+                self.undone,
+                Some(later),
+                plugin.as_str(),
+                &subject,
+            ));
+        }
+        Ok(v1::RemoveRequest {
+            plugin: plugin.to_string(),
+            target: Some(self.build_target(operation)),
+            configs_gone: self.request.configs_gone,
+            ..Default::default()
+        })
+    }
+
+    /// The nodes that have the plugin now, or had it before its removal.
+    fn build_target(&self, operation: &Operation) -> v1::Target {
+        let record = self.group.plugins.get(&operation.plugin);
+        match record.map_or(&operation.target, |record| &record.target) {
+            Target::AllNodes => v1::Target {
+                all_nodes: true,
+                nodes: Vec::new(),
+            },
+            Target::Nodes(nodes) => v1::Target {
+                all_nodes: false,
+                nodes: nodes
+                    .iter()
+                    .filter(|node| self.sources.state.is_staying(node))
+                    .map(ToString::to_string)
+                    .collect(),
+            },
+        }
+    }
+
+    fn warn_of_later_values(&self, operation: &Operation) -> Option<String> {
+        let later = self.find_later_configuration(operation)?.number;
+        Some(format!(
+            "change {later} has configured {} since; its values stay if the former release has fields for them",
+            operation.plugin
+        ))
+    }
+
+    fn find_later_configuration(&self, operation: &Operation) -> Option<&'a Change> {
+        self.list_later(operation)
+            .find(|effect| matches!(effect.part, Part::Configs(_)))
+            .map(|effect| effect.change)
+    }
+
+    /// What other changes have done to the operation's plugin since, newest first. An undo only
+    /// cancels another change, so it does not count.
+    fn list_later(&self, operation: &Operation) -> impl Iterator<Item = &Effect<'a>> {
+        self.lasting
+            .iter()
+            .take_while(
+                |effect| !matches!(effect.part, Part::Release(own) if own.id == operation.id),
+            )
+            .filter(|effect| effect.plugin == operation.plugin.as_str())
+            .filter(|effect| effect.change.number != self.undone.number && !effect.is_undo())
+    }
+
+    fn explain_nothing_to_undo(&self) -> Fault {
+        let number = self.undone.number;
+        let view = self.sources.change(self.name, number).unwrap_or_default();
+        let message = match (view.undone_by.last(), view.error) {
+            (Some(undo), _) => format!("change {undo} has undone change {number} already"),
+            (None, Some(error)) => format!(
+                "change {number} failed with {}, and nothing of it is in effect",
+                error.code
+            ),
+            (None, None) => format!("nothing of change {number} is in effect"),
+        };
+        let history = SuggestedCommand::new("history").group(self.name);
+        Fault::new(Code::NOTHING_TO_UNDO, message)
+            .hint(format!("to find another change: {history}"))
+    }
+
+    fn explain_forgotten(&self, subject: &str) -> Fault {
+        let number = self.undone.number;
+        let message =
+            format!("kctl no longer keeps the revision of {subject} from before change {number}");
+        Fault::new(Code::REVISION_NOT_FOUND, message).hint(self.suggest("history", number))
+    }
+
+    fn suggest(&self, verb: &str, change: u32) -> SuggestedCommand {
+        SuggestedCommand::new(verb).arg(change).group(self.name)
+    }
+}
+
+fn list_operations<'a>(effects: &[Effect<'a>]) -> impl Iterator<Item = &'a Operation> {
+    effects.iter().filter_map(|effect| match effect.part {
+        Part::Release(operation) => Some(operation),
+        Part::Configs(_) => None,
+    })
+}
+
+/// Whether clients are harmed in a way that may come from what `part` did to `plugin`.
+pub fn is_harm_seen(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    plugin: &str,
+    part: Part<'_>,
+) -> bool {
+    let ViewSources {
+        state, fleet, now, ..
+    } = sources;
+    if matches!(part, Part::Configs(revision) if revision.harm().is_some()) {
+        return true;
+    }
+    PluginName::parse(plugin).is_ok_and(|plugin| {
+        state
+            .staying_nodes_of(group)
+            .any(|(node, _)| traffic::is_harmed(state, fleet, node, &plugin, now))
+    })
+}
+
+/// The error for an undo of `undone` that would overwrite `subject`, which belongs to `plugin` and
+/// which `later` has changed.
+pub fn conflict(
+    group: &GroupName,
+    undone: &Change,
+    later: Option<&Change>,
+    plugin: &str,
+    subject: &str,
+) -> Fault {
+    let undo = |change: &Change| {
+        SuggestedCommand::new("undo")
+            .arg(change.number)
+            .group(group)
+    };
+    let (culprit, mut hint) = match later {
+        Some(later) => (
+            format!("change {}", later.number),
+            format!("undo that first: {}", undo(later)),
+        ),
+        None => (
+            "a later change".to_owned(),
+            SuggestedCommand::new("history").group(group).to_string(),
+        ),
+    };
+    let others: BTreeSet<_> = undone
+        .steps
+        .iter()
+        .filter(|step| step.has_parts())
+        .flat_map(|step| &step.plugins)
+        .filter(|other| *other != plugin)
+        .collect();
+    if !others.is_empty() {
+        let command = others.into_iter().fold(undo(undone), |command, other| {
+            command.arg("--plugin").arg(other)
+        });
+        hint += &format!("; to undo only the rest: {command}");
+    }
+    let message = format!(
+        "{culprit} has changed {subject} since change {}",
+        undone.number
+    );
+    Fault::new(Code::UNDO_CONFLICT, message).hint(hint)
+}

@@ -1,0 +1,188 @@
+//! Says what the changes of a group did to each plugin, and which of that was undone.
+//!
+//! An undo is a change too. If it is undone in turn, its target is in effect again.
+
+use std::cmp::Reverse;
+
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Purpose;
+use kctl_shared::time::Timestamp;
+
+use super::{Change, progress};
+use crate::state::configs::{ConfigRevision, Configs};
+use crate::state::history::Revision;
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, Phase};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Part<'a> {
+    /// An install, an upgrade or a removal.
+    Release(&'a Operation),
+    Configs(&'a ConfigRevision),
+}
+
+impl Part<'_> {
+    pub fn began_at(&self) -> Timestamp {
+        match self {
+            Self::Release(operation) => operation.created_at,
+            Self::Configs(revision) => revision.at,
+        }
+    }
+}
+
+/// What one part of a change did, or is doing, to one plugin.
+#[derive(Clone, Copy, Debug)]
+pub struct Effect<'a> {
+    pub change: &'a Change,
+    /// The index of the part's step.
+    pub step: usize,
+    pub part: Part<'a>,
+    pub plugin: &'a str,
+    /// The change that took it back.
+    pub undone_by: Option<u32>,
+}
+
+/// Lists the effects of `changes`, newest first. A part that was rolled back has none.
+pub fn list<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    changes: &'a [Change],
+) -> Vec<Effect<'a>> {
+    let mut effects: Vec<_> = changes
+        .iter()
+        .flat_map(|change| list_own(state, group, change))
+        .collect();
+    effects
+        .sort_by_key(|effect| Reverse((effect.part.began_at(), effect.change.number, effect.step)));
+
+    let mut later_undos: Vec<Effect<'_>> = Vec::new();
+    for effect in &mut effects {
+        let undo = later_undos
+            .iter()
+            .rfind(|undo| undo.takes_back(group, effect));
+        effect.undone_by = undo.map(|undo| undo.change.number);
+        if effect.undone_by.is_none() && effect.is_undo() {
+            later_undos.push(*effect);
+        }
+    }
+    effects
+}
+
+fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -> Vec<Effect<'a>> {
+    let mut effects = Vec::new();
+    for (index, step) in change.steps.iter().enumerate() {
+        let mut add = |part, plugin| {
+            effects.push(Effect {
+                change,
+                step: index,
+                part,
+                plugin,
+                undone_by: None,
+            })
+        };
+        for operation in progress::operations_of(state, step) {
+            if matches!(
+                operation.phase,
+                Phase::Progressing | Phase::Paused | Phase::Succeeded
+            ) {
+                add(Part::Release(operation), operation.plugin.as_str());
+            }
+        }
+        if step.rollback.is_none()
+            && let Some(revision) = step
+                .revision
+                .and_then(|number| group.configs.revision(number))
+        {
+            for plugin in group.configs.list_edited_plugins(revision) {
+                add(Part::Configs(revision), plugin);
+            }
+        }
+    }
+    effects
+}
+
+impl Effect<'_> {
+    pub fn is_undo(&self) -> bool {
+        match self.part {
+            Part::Release(operation) => operation.undo_to.is_some() || self.change.undoes.is_some(),
+            Part::Configs(revision) => revision.is_undo(),
+        }
+    }
+
+    /// Whether its undo would restore a state that was taken back for its harm.
+    pub fn has_ended_harm(&self, state: &ClusterState, group: &Group) -> bool {
+        match self.part {
+            _ if self.change.is_rescue => true,
+            Part::Release(operation) => operation.former_release().is_some_and(|former| {
+                was_rescued_from(state, group, &operation.plugin, former.release)
+            }),
+            Part::Configs(revision) => has_ended_harm(&group.configs, revision),
+        }
+    }
+
+    fn takes_back(&self, group: &Group, earlier: &Effect<'_>) -> bool {
+        match (self.part, earlier.part) {
+            _ if self.plugin != earlier.plugin => false,
+            (Part::Release(undo), Part::Release(operation)) if undo.phase == Phase::Succeeded => {
+                self.change.undoes == Some(earlier.change.number)
+                    || returns_to_before(group, undo, operation)
+            }
+            (Part::Configs(undo), Part::Configs(revision)) => {
+                undo.reverts == Some(revision.number)
+                    || undo.undo_to.is_some_and(|to| to < revision.number)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether `undo` restores a revision of its plugin from before `operation`.
+fn returns_to_before(group: &Group, undo: &Operation, operation: &Operation) -> bool {
+    let mut history = history_of(group, &operation.plugin).iter();
+    let revision = history.find(|revision| revision.operation == operation.id);
+    match (undo.undo_to, revision) {
+        // The revision of a removal names the release from before it.
+        (Some(to), Some(revision)) if revision.is_removal() => to <= revision.number,
+        (Some(to), Some(revision)) => to < revision.number,
+        _ => false,
+    }
+}
+
+pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [Revision] {
+    group.history.get(plugin).map_or(&[], Vec::as_slice)
+}
+
+/// Whether the last operation that replaced or removed `release` was a rescue.
+pub fn was_rescued_from(
+    state: &ClusterState,
+    group: &Group,
+    plugin: &PluginName,
+    release: Digest,
+) -> bool {
+    let last_replacement = history_of(group, plugin)
+        .iter()
+        .filter_map(|revision| state.operations.get(&revision.operation))
+        .rfind(|operation| {
+            operation
+                .former_release()
+                .is_some_and(|former| former.release == release)
+        });
+    last_replacement.is_some_and(|operation| {
+        operation.policy.purpose == Purpose::Rescue
+            || group
+                .change_of_operation(&operation.id)
+                .is_some_and(|change| change.is_rescue)
+    })
+}
+
+/// Whether the revision has replaced configurations that harmed clients.
+pub fn has_ended_harm(configs: &Configs, revision: &ConfigRevision) -> bool {
+    let replaces_harmful_revision = configs.revision_before(revision).is_some_and(|former| {
+        let shares_plugin = !configs
+            .list_edited_plugins(former)
+            .is_disjoint(&configs.list_edited_plugins(revision));
+        former.harm().is_some() && shares_plugin
+    });
+    revision.is_rescue || replaces_harmful_revision
+}

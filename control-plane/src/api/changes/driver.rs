@@ -1,0 +1,159 @@
+//! The leader's task that starts each step of a change when it is due.
+//!
+//! It decides nothing and remembers nothing: [`progress::find_due`] reads the replicated state, so
+//! a new leader continues. Changes advance side by side, so that an undo never waits for an agent
+//! that another change has asked.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kctl_core::state::ClusterState;
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::progress::{self, Due};
+use kctl_core::state::command::Command;
+use kctl_rollout::fleet::Liveness;
+use kctl_shared::codes::{Class, Code};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::runtime::Poller;
+use tokio::time::Instant;
+
+use crate::access::{Caller, Privilege};
+use crate::api::Api;
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A step that cannot start for this long stops its change. An agent or a Kong restarts sooner.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
+/// How long a new leader waits for the agents' first reports before it starts a step.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A group, and the number of one of its changes.
+type ChangeKey = (GroupName, u32);
+
+impl Api {
+    /// Runs until it is dropped; idle while this member does not lead.
+    pub async fn drive_changes(self) {
+        let mut leadership = self.consensus.watch_leadership();
+        while leadership
+            .wait_for(|leadership| leadership.is_leader)
+            .await
+            .is_ok()
+        {
+            tokio::select! {
+                biased;
+                () = self.consensus.wait_until_deposed() => {}
+                () = self.advance_due_changes() => return,
+            }
+        }
+    }
+
+    /// Returns only when Raft has stopped.
+    async fn advance_due_changes(&self) {
+        let mut applied = self.consensus.watch_applied();
+        let mut tasks = FuturesUnordered::new();
+        let mut advancing = BTreeSet::new();
+        loop {
+            for key in self.consensus.with_state(list_due_changes) {
+                if advancing.insert(key.clone()) {
+                    tasks.push(async move {
+                        self.advance_change(&key).await;
+                        key
+                    });
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(key) = tasks.next() => { advancing.remove(&key); }
+                changed = applied.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Retries until the change has moved on by one step, or has stopped.
+    async fn advance_change(&self, key: &ChangeKey) {
+        let (group, change) = key;
+        self.wait_for_reports(group).await;
+        let start = Instant::now();
+        while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
+            tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Without the reports, admission would leave out checks such as the rehearsal.
+    async fn wait_for_reports(&self, group: &GroupName) {
+        let have_all_reported = || {
+            self.publisher.view(|sources| {
+                let mut nodes = sources.state.staying_nodes_of(group);
+                nodes
+                    .all(|(node, _)| sources.fleet.liveness(node, sources.now) != Liveness::Unknown)
+            })
+        };
+        Poller::every(RETRY_DELAY)
+            .for_at_most(REPORTS_TIMEOUT)
+            .until(have_all_reported)
+            .await;
+    }
+
+    async fn try_advance(&self, key: &ChangeKey, is_last_try: bool) -> Result<(), Fault> {
+        self.confirm_leadership().await?;
+        let Some((change, due)) = self.consensus.with_state(|state| find_due(state, key)) else {
+            return Ok(());
+        };
+        let (group, _) = key;
+        let failure = match due {
+            Due::Stop(failure) => Some(failure),
+            Due::Start => {
+                // The author's rights were checked when the change began.
+                let author = Caller {
+                    name: change.author.clone(),
+                    privilege: Privilege::All,
+                };
+                match author.scope(self.start_next_step(group, &change)).await {
+                    Err(fault) if may_pass(&fault.code) && !is_last_try => return Err(fault),
+                    result => result.err(),
+                }
+            }
+        };
+        let command = Command::AdvanceChange {
+            group: group.clone(),
+            change: change.number,
+            step: change.started,
+            failure,
+        };
+        self.propose_as_control_plane(command).await.map(drop)
+    }
+}
+
+fn list_due_changes(state: &ClusterState) -> Vec<ChangeKey> {
+    let mut keys = Vec::new();
+    for (name, group) in &state.groups {
+        for change in &group.changes {
+            if progress::find_due(state, group, change).is_some() {
+                keys.push((name.clone(), change.number));
+            }
+        }
+    }
+    keys
+}
+
+fn find_due(state: &ClusterState, (group, number): &ChangeKey) -> Option<(Change, Due)> {
+    let group = state.groups.get(group)?;
+    let change = group.change(*number)?;
+    Some((change.clone(), progress::find_due(state, group, change)?))
+}
+
+/// Whether the error may end without a person: a race, a busy plugin, or a process that restarts.
+fn may_pass(code: &Code) -> bool {
+    matches!(code.class(), Class::Unavailable | Class::Temporary)
+        || matches!(
+            *code,
+            Code::SUPERSEDED
+                | Code::CONFIG_CHANGED
+                | Code::PLUGIN_BUSY
+                | Code::CONFIG_PLUGIN_NOT_EVERYWHERE
+                | Code::NO_NODES
+        )
+}

@@ -1,0 +1,234 @@
+//! Tries and starts the steps of a change, with the code that serves a client's single requests.
+
+use std::collections::BTreeSet;
+
+use kctl_admission::change::{ChangePlan, step_id};
+use kctl_admission::request::derive_request_id;
+use kctl_core::state::ClusterState;
+use kctl_core::state::changes::{Change, ChangeStep, progress};
+use kctl_core::state::operation::RequestKey;
+use kctl_shared::change::ChangeStepKind;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use prost::Message as _;
+
+use crate::api::Api;
+use crate::api::configs::validate_config_step;
+
+fn sealing_context(group: &GroupName) -> String {
+    format!("{group}/steps")
+}
+
+impl Api {
+    /// Encrypts the requests of a change's steps, and stores them on a majority of members.
+    pub(super) async fn store_requests(
+        &self,
+        group: &GroupName,
+        steps: Vec<v1::ChangeStepRequest>,
+    ) -> Result<Digest, Fault> {
+        let requests = v1::StartChangeRequest {
+            steps,
+            ..Default::default()
+        };
+        self.vault
+            .seal_and_store(&sealing_context(group), &requests.encode_to_vec())
+            .await
+    }
+
+    async fn load_next_requests(
+        &self,
+        group: &GroupName,
+        change: &Change,
+    ) -> Result<v1::ChangeStepRequest, Fault> {
+        let damaged = || {
+            Fault::new(
+                Code::ARTIFACT_STORE,
+                format!("the steps of change {} are damaged", change.number),
+            )
+        };
+        let digest = change.requests.ok_or_else(damaged)?;
+        let bytes = self
+            .vault
+            .load_and_unseal(&sealing_context(group), &digest)
+            .await?;
+        let requests = v1::StartChangeRequest::decode(&bytes[..]).map_err(|_| damaged())?;
+        requests
+            .steps
+            .into_iter()
+            .nth(change.started)
+            .ok_or_else(damaged)
+    }
+
+    /// Makes a dry run of each step, so that a change fails before its first step if that can be
+    /// known. Returns what each step would do.
+    pub(super) async fn try_steps(
+        &self,
+        plan: &ChangePlan,
+    ) -> Result<Vec<v1::ChangeStepDetails>, Fault> {
+        let ChangePlan { group, change, .. } = plan;
+        let freed_plugins = self
+            .consensus
+            .with_state(|state| list_freed_plugins(state, plan));
+        let mut steps = Vec::new();
+        for (index, requests) in plan.requests.iter().enumerate() {
+            if let Some(configs) = &requests.configs {
+                validate_config_step(configs)?;
+            }
+            let mut requests = requests.clone();
+            requests
+                .undos
+                .retain(|undo| !freed_plugins.contains(&undo.plugin));
+            requests
+                .removals
+                .retain(|removal| !freed_plugins.contains(&removal.plugin));
+            let dry_run = true;
+            steps.push(v1::ChangeStepDetails {
+                operations: self
+                    .begin_operations(step_id(group, change, index), requests, dry_run)
+                    .await?,
+                configs: self.preview_revert(group, change, index).await?,
+            });
+        }
+        Ok(steps)
+    }
+
+    /// Makes the requests of the change's next step. Idempotent.
+    pub(super) async fn start_next_step(
+        &self,
+        group: &GroupName,
+        change: &Change,
+    ) -> Result<(), Fault> {
+        let Some(step) = change.next_step() else {
+            return Ok(());
+        };
+        // A former leader has made the request. Only `Return` can have more than one.
+        if step.has_parts() && step.kind != ChangeStepKind::Return {
+            return Ok(());
+        }
+        match step.kind {
+            ChangeStepKind::Abort => self.abort_undone_change(group, change, step).await,
+            ChangeStepKind::Revert => self.write_revert(group, change).await,
+            ChangeStepKind::Configure => {
+                let requests = self.load_next_requests(group, change).await?;
+                self.write_config_step(group, change, requests.configs.unwrap_or_default())
+                    .await
+            }
+            ChangeStepKind::Install | ChangeStepKind::Remove | ChangeStepKind::Return => {
+                let mut requests = self.load_next_requests(group, change).await?;
+                // An abort or another command may have removed a plugin meanwhile.
+                self.consensus.with_state(|state| {
+                    requests
+                        .removals
+                        .retain(|removal| has_plugin(state, group, &removal.plugin));
+                });
+                let dry_run = false;
+                self.begin_operations(step_id(group, change, change.started), requests, dry_run)
+                    .await
+                    .map(drop)
+            }
+        }
+    }
+
+    /// Starts the installs, removals or undos of a step, if it has any.
+    async fn begin_operations(
+        &self,
+        request_id: String,
+        requests: v1::ChangeStepRequest,
+        dry_run: bool,
+    ) -> Result<Vec<v1::OperationAccepted>, Fault> {
+        let v1::ChangeStepRequest {
+            installs,
+            removals,
+            undos,
+            ..
+        } = requests;
+        let mut answers = if let [install] = &installs[..] {
+            let request = v1::InstallRequest {
+                dry_run,
+                ..install.clone()
+            };
+            vec![self.begin_install(&request).await?]
+        } else if !installs.is_empty() {
+            let request = v1::InstallBatchRequest {
+                request_id,
+                installs,
+                dry_run,
+                rehearse: false,
+            };
+            self.begin_installs(request).await?.operations
+        } else if !removals.is_empty() {
+            let request = v1::RemoveBatchRequest {
+                request_id,
+                removals,
+                dry_run,
+            };
+            self.begin_removals(request).await?.operations
+        } else {
+            self.begin_undos(request_id, undos, dry_run).await?
+        };
+        answers.retain(|answer| answer.operation.is_some());
+        Ok(answers)
+    }
+
+    async fn abort_undone_change(
+        &self,
+        group: &GroupName,
+        undo: &Change,
+        step: &ChangeStep,
+    ) -> Result<(), Fault> {
+        let operations: Vec<_> = self.consensus.with_state(|state| {
+            state
+                .groups
+                .get(group)
+                .into_iter()
+                .flat_map(|record| progress::list_operations_to_abort(state, record, undo, step))
+                .map(|operation| operation.id.clone())
+                .collect()
+        });
+        let reason = format!("change {} undoes it", undo.number);
+        for operation in operations {
+            let key = RequestKey {
+                id: derive_request_id(&undo.request.id, group.as_str(), operation.as_str()),
+                body: String::new(),
+            };
+            match self.abort_for_undo(&operation, key, &reason).await {
+                // The operation will succeed, and a later step takes it back.
+                Err(fault)
+                    if matches!(
+                        fault.code,
+                        Code::OPERATION_ENDED | Code::PAST_POINT_OF_NO_RETURN
+                    ) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The plugins that are busy now, but only with a rehearsal or with an operation that the change
+/// aborts. A dry run would fail on their locks.
+fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
+    let rehearsed = state
+        .live_operations()
+        .filter(|operation| operation.group == plan.group && operation.policy.rehearsal_only)
+        .map(|operation| operation.plugin.to_string());
+    let aborts = plan
+        .change
+        .steps
+        .iter()
+        .filter(|step| step.kind == ChangeStepKind::Abort);
+    aborts
+        .flat_map(|step| step.plugins.clone())
+        .chain(rehearsed)
+        .collect()
+}
+
+fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool {
+    state
+        .groups
+        .get(group)
+        .is_some_and(|group| group.plugins.keys().any(|name| name.as_str() == plugin))
+}

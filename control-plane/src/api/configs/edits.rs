@@ -1,0 +1,198 @@
+//! Keeps and reads what a revision has changed in Kong.
+//!
+//! The names of plugins, scopes and fields go into the log. The values go into an encrypted file,
+//! with secrets masked, because only the agent's comparison knows which fields are secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits};
+use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::revert;
+use kctl_kong_config::secret::{self, Secrets, split_path};
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::configs::SecretFields;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use prost::Message as _;
+use serde_json::Value;
+
+use super::views::{change_view, field_view};
+use crate::api::Api;
+
+/// The log names this many edits of each plugin, and counts the others.
+const NAMED_EDITS: usize = 10;
+
+fn sealing_context(group: &GroupName) -> String {
+    format!("{group}/edits")
+}
+
+impl Api {
+    /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
+    pub(super) async fn store_edits(
+        &self,
+        level: Level,
+        group: &GroupName,
+        changes: &[Change],
+    ) -> Result<Option<Edits>, Fault> {
+        if level < Level::SIX {
+            return Ok(None);
+        }
+        let values = v1::ConfigComparison {
+            changes: changes.iter().map(change_view).collect(),
+            ..Default::default()
+        };
+        Ok(Some(Edits {
+            by_plugin: name_edits(changes),
+            values: self
+                .vault
+                .seal_and_store(&sealing_context(group), &values.encode_to_vec())
+                .await?,
+        }))
+    }
+
+    /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.
+    pub(in crate::api) async fn load_edits(
+        &self,
+        group: &GroupName,
+        number: u32,
+    ) -> Result<Vec<v1::ConfigChange>, Fault> {
+        let configs = self.copy_configs(group);
+        let Some(edits) = configs
+            .revision(number)
+            .and_then(|revision| revision.edits.as_ref())
+        else {
+            let (before, after) = self
+                .load_sets_around(group, &configs, number)
+                .await?
+                .unwrap_or_default();
+            return Ok(revert::list_edits(&before, &after)
+                .iter()
+                .map(edit_view)
+                .collect());
+        };
+        let bytes = self
+            .vault
+            .load_and_unseal(&sealing_context(group), &edits.values)
+            .await?;
+        let mut values = v1::ConfigComparison::decode(&bytes[..])
+            .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?;
+        for change in &mut values.changes {
+            mask_declared_secrets(change, &configs.secrets);
+        }
+        Ok(values.changes)
+    }
+
+    /// The sets before and after revision `number`, if both are kept.
+    pub(super) async fn load_sets_around(
+        &self,
+        group: &GroupName,
+        configs: &Configs,
+        number: u32,
+    ) -> Result<Option<(ConfigSet, ConfigSet)>, Fault> {
+        let Some(revision) = configs.revision(number) else {
+            return Ok(None);
+        };
+        let former = configs.revision_before(revision);
+        if former.is_none() && number > 1 {
+            return Ok(None);
+        }
+        let before = self.load_written_set(group, former).await?;
+        let after = self.load_config_set(group, Some(revision.set)).await?;
+        Ok(Some((before, after)))
+    }
+
+    /// Finds the newest of `revisions` that has edited one of the configurations `ids`. Returns its
+    /// number with that edit.
+    pub(super) async fn find_edit_of(
+        &self,
+        group: &GroupName,
+        revisions: BTreeSet<u32>,
+        ids: &BTreeSet<&str>,
+    ) -> Result<Option<(u32, v1::ConfigChange)>, Fault> {
+        if ids.is_empty() {
+            return Ok(None);
+        }
+        for number in revisions.into_iter().rev() {
+            let edits = self.load_edits(group, number).await?;
+            if let Some(edit) = edits
+                .into_iter()
+                .find(|edit| ids.contains(edit.id.as_str()))
+            {
+                return Ok(Some((number, edit)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn copy_configs(&self, group: &GroupName) -> Configs {
+        self.consensus
+            .with_state(|state| Some(state.groups.get(group)?.configs.clone()))
+            .unwrap_or_default()
+    }
+}
+
+fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
+    let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
+    for change in changes {
+        let edits = by_plugin.entry(change.plugin.clone()).or_default();
+        if edits.first.len() == NAMED_EDITS {
+            edits.more += 1;
+            continue;
+        }
+        let what = match change.action {
+            Action::Create => "created".to_owned(),
+            Action::Delete => "deleted".to_owned(),
+            Action::Update => name_fields(change),
+        };
+        edits.first.push(Edit {
+            scope: change.names.describe(),
+            what,
+        });
+    }
+    by_plugin
+}
+
+/// Names only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
+fn name_fields(change: &Change) -> String {
+    let names: BTreeSet<_> = change
+        .fields
+        .iter()
+        .map(|field| field.path.strip_prefix("config.").unwrap_or(&field.path))
+        .filter_map(|path| path.split('.').next())
+        .collect();
+    join_names(&Vec::from_iter(names))
+}
+
+fn edit_view(edit: &revert::Edit<'_>) -> v1::ConfigChange {
+    v1::ConfigChange {
+        action: edit.action().into(),
+        id: edit.id.to_owned(),
+        plugin: edit.entry.name.clone(),
+        scope: edit.entry.scope.describe(),
+        instance_name: edit.entry.instance_name.clone().unwrap_or_default(),
+        fields: edit.list_fields().iter().map(field_view).collect(),
+    }
+}
+
+/// The group may have declared a field secret after the revision.
+fn mask_declared_secrets(change: &mut v1::ConfigChange, declared: &SecretFields) {
+    let Some(secrets) = declared.get(&change.plugin).map(Secrets::at) else {
+        return;
+    };
+    for field in &mut change.fields {
+        if secrets.overlaps_secret(&split_path(&field.path)) {
+            field.old = mask_json(&field.old);
+            field.new = mask_json(&field.new);
+        }
+    }
+}
+
+fn mask_json(json: &str) -> String {
+    let mut value: Value = serde_json::from_str(json).unwrap_or_default();
+    secret::mask(&mut value);
+    value.to_string()
+}

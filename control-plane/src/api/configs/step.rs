@@ -1,0 +1,173 @@
+//! Writes the configurations of an `apply` that has several steps.
+//!
+//! The installs before this step can take hours. So the step compares again, and stops the change
+//! rather than write an unreviewed difference, or overwrite a command that came in between.
+
+use std::collections::BTreeSet;
+
+use kctl_admission::change::step_id;
+use kctl_core::state::ClusterState;
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::{self, Part};
+use kctl_core::state::operation::RequestKey;
+use kctl_kong_config::compare::Action;
+use kctl_kong_config::review::covers;
+use kctl_kong_config::{Entry, exchange};
+use kctl_shared::change::ChangeStepKind;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+
+use super::views::change_view;
+use super::{ConfigUpdate, choose_check, parse_change};
+use crate::api::Api;
+
+/// Checks what needs no Kong: the plugins may not be installed yet.
+pub(in crate::api) fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
+    parse_step(step).map(drop)
+}
+
+fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::Request, Fault> {
+    step.configs
+        .as_ref()
+        .map_or(Ok(exchange::Request::default()), parse_change)
+}
+
+/// The update that makes the revision of step `index`.
+pub(super) fn build_update(
+    group: &GroupName,
+    change: &Change,
+    index: usize,
+    request: exchange::Request,
+) -> ConfigUpdate {
+    // The id alone identifies the step.
+    let key = RequestKey {
+        id: step_id(group, change, index),
+        body: String::new(),
+    };
+    ConfigUpdate {
+        reason: change.reason.clone(),
+        ..ConfigUpdate::new(group.clone(), request, key)
+    }
+}
+
+impl Api {
+    pub(in crate::api) async fn write_config_step(
+        &self,
+        group: &GroupName,
+        change: &Change,
+        step: v1::ConfigStepRequest,
+    ) -> Result<(), Fault> {
+        let mut request = parse_step(&step)?;
+        let base = self
+            .copy_configs(group)
+            .newest()
+            .map_or(0, |revision| revision.number);
+        let later = self
+            .consensus
+            .with_state(|state| list_later_revisions(state, group, change));
+        let removed = list_removed_plugins(change);
+
+        // A comparison takes seconds on a large gateway, and the update makes its own.
+        if step.only_planned || !later.is_empty() || !removed.is_empty() {
+            let no_listing = None;
+            let compared = self
+                .compare_with_kong(group.clone(), request.clone(), no_listing)
+                .await?;
+            let mut due: Vec<_> = compared
+                .answer
+                .comparison
+                .changes
+                .iter()
+                .map(change_view)
+                .collect();
+            spare_configs_of_removals(&mut request, &mut due, &removed);
+            if step.only_planned && !covers(&step.planned, &step.unplanned, &due) {
+                return Err(outdated("the configurations in Kong"));
+            }
+            let ids = due.iter().map(|change| change.id.as_str()).collect();
+            if let Some((_, edit)) = self.find_edit_of(group, later, &ids).await? {
+                return Err(outdated(&format!(
+                    "the configuration of {} ({})",
+                    edit.plugin, edit.scope
+                )));
+            }
+        }
+
+        let update = ConfigUpdate {
+            base: Some(base),
+            check: choose_check(step.no_traffic_check),
+            ..build_update(group, change, change.started, request)
+        };
+        self.apply_step(update).await
+    }
+
+    /// Applies the update, and fails if Kong would reject it.
+    pub(super) async fn apply_step(&self, update: ConfigUpdate) -> Result<(), Fault> {
+        let entries = update.request.entries.clone();
+        let comparison = self.try_apply(update).await?.comparison.unwrap_or_default();
+        match comparison.problems.first() {
+            Some(problem) => Err(describe_problem(problem, &entries)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The revisions that other commands have made since the change began, and that are in effect.
+fn list_later_revisions(state: &ClusterState, group: &GroupName, change: &Change) -> BTreeSet<u32> {
+    let Some(group) = state.groups.get(group) else {
+        return BTreeSet::new();
+    };
+    effects::list(state, group, &group.changes)
+        .into_iter()
+        .filter(|effect| effect.change.number > change.number && effect.undone_by.is_none())
+        .filter_map(|effect| match effect.part {
+            Part::Configs(revision) => Some(revision.number),
+            Part::Release(_) => None,
+        })
+        .collect()
+}
+
+fn list_removed_plugins(change: &Change) -> BTreeSet<&String> {
+    let removals = change
+        .steps
+        .iter()
+        .filter(|step| step.kind == ChangeStepKind::Remove);
+    removals.flat_map(|step| &step.plugins).collect()
+}
+
+/// Replaces `prune` with a list of the deletions of all other plugins. A removal must delete the
+/// configurations of its plugin itself, so that its undo restores them.
+fn spare_configs_of_removals(
+    request: &mut exchange::Request,
+    due: &mut Vec<v1::ConfigChange>,
+    removed: &BTreeSet<&String>,
+) {
+    if removed.is_empty() || request.prune.take().is_none() {
+        return;
+    }
+    due.retain(|change| change.action != Action::Delete || !removed.contains(&change.plugin));
+    let deletions = due.iter().filter(|change| change.action == Action::Delete);
+    request
+        .delete
+        .extend(deletions.map(|change| change.id.clone()));
+}
+
+fn outdated(subject: &str) -> Fault {
+    let message = format!("{subject} changed since the plan was made");
+    Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("compare again: kctl diff -f FILE")
+}
+
+/// This error goes into the log. Kong's own message may quote a value, so it is left out.
+fn describe_problem(problem: &v1::ConfigProblem, entries: &[Entry]) -> Fault {
+    let entry = problem.index.and_then(|index| entries.get(index as usize));
+    let subject = entry.map_or("a configuration".to_owned(), |entry| {
+        entry.scope.subject(&entry.name)
+    });
+    Fault::new(
+        Code::parse(&problem.code),
+        format!("{subject} cannot be written"),
+    )
+    .hint("to see why, repeat the command with --dry-run")
+}

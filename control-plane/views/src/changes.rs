@@ -1,0 +1,296 @@
+//! The views of a group's changes: what each command did, how it ended, and what is missing.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use kctl_core::state::changes::effects::{self, Effect};
+use kctl_core::state::changes::{self, Change, ChangeStep, progress};
+use kctl_core::state::model::Group;
+use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_shared::attention::join_names;
+use kctl_shared::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural;
+use kctl_shared::proto::v1;
+
+use crate::ViewSources;
+
+/// The status has this many of each group's newest changes.
+const CHANGES_IN_STATUS: u32 = 5;
+
+impl ViewSources<'_> {
+    /// The selected changes of a group, newest first.
+    pub fn changes(
+        &self,
+        name: &GroupName,
+        is_wanted: impl Fn(&Change) -> bool,
+    ) -> Vec<v1::ChangeView> {
+        let Some(group) = self.state.groups.get(name) else {
+            return Vec::new();
+        };
+        let changes = changes::list(self.state, name);
+        let effects = effects::list(self.state, group, &changes);
+        changes
+            .iter()
+            .rev()
+            .filter(|change| is_wanted(change))
+            .map(|change| self.build_change_view(name, group, change, &effects))
+            .collect()
+    }
+
+    /// # Errors
+    /// `REVISION_NOT_FOUND`.
+    pub fn change(&self, group: &GroupName, number: u32) -> Result<v1::ChangeView, Fault> {
+        self.changes(group, |change| change.number == number)
+            .pop()
+            .ok_or_else(|| changes::not_found(group, number))
+    }
+
+    /// The view of a change that is not stored.
+    pub fn planned_change(&self, name: &GroupName, change: &Change) -> v1::ChangeView {
+        v1::ChangeView {
+            created_at: None,
+            outcome: String::new(),
+            ..self.build_change_view(name, &Group::default(), change, &[])
+        }
+    }
+
+    /// The running changes and the newest of all groups, newest first. Below feature level 6 there
+    /// are none: deriving them for every status would take too long.
+    pub(super) fn latest_changes(&self) -> Vec<v1::ChangeView> {
+        let mut views = Vec::new();
+        for (name, group) in &self.state.groups {
+            if let Some(newest) = group.changes.last() {
+                views.extend(self.changes(name, |change| {
+                    change.number + CHANGES_IN_STATUS > newest.number
+                        || progress::is_running(self.state, group, change)
+                }));
+            }
+        }
+        views.sort_by_key(|view| Reverse(view.created_at.map(|at| (at.seconds, at.nanos))));
+        views
+    }
+
+    fn build_change_view(
+        &self,
+        name: &GroupName,
+        group: &Group,
+        change: &Change,
+        all_effects: &[Effect<'_>],
+    ) -> v1::ChangeView {
+        let effects: Vec<_> = all_effects
+            .iter()
+            .filter(|effect| effect.change.number == change.number)
+            .collect();
+        let steps: Vec<_> = change
+            .steps
+            .iter()
+            .enumerate()
+            .map(|(index, step)| (step, progress::step_state(self.state, group, change, index)))
+            .collect();
+        let failure = steps
+            .iter()
+            .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
+            .map(|(step, _)| progress::explain_failure(self.state, group, step));
+        let failure = change.failure.clone().or(failure);
+        let is_running = progress::is_running(self.state, group, change);
+        let undone_by: BTreeSet<_> = effects
+            .iter()
+            .filter_map(|effect| effect.undone_by)
+            .collect();
+
+        v1::ChangeView {
+            id: change.number,
+            group: name.to_string(),
+            kind: change.kind.into(),
+            author: change.author.clone(),
+            reason: change.reason.clone(),
+            created_at: Some(change.at.to_proto()),
+            outcome: decide_outcome(is_running, failure.as_ref(), &effects).into(),
+            hint: failure
+                .as_ref()
+                .map(|failure| failure.hint.clone())
+                .unwrap_or_default(),
+            error: failure.map(|failure| v1::ErrorView {
+                code: failure.code.into(),
+                message: failure.message,
+            }),
+            missing: steps
+                .iter()
+                .flat_map(|(step, state)| self.list_missing(group, step, *state))
+                .collect(),
+            steps: steps
+                .iter()
+                .map(|(step, state)| self.change_step_view(group, step, *state))
+                .collect(),
+            undoes: change.undoes.unwrap_or_default(),
+            undone_by: undone_by.into_iter().collect(),
+            rescue: change.is_rescue,
+            undoable: self.is_undoable(group, change, &effects),
+        }
+    }
+
+    fn is_undoable(&self, group: &Group, change: &Change, effects: &[&Effect<'_>]) -> bool {
+        let mut lasting = effects
+            .iter()
+            .filter(|effect| effect.undone_by.is_none())
+            .peekable();
+        let has_anything_to_undo = lasting.peek().is_some() || change.next_step().is_some();
+        self.state.feature_level >= Level::SIX
+            && has_anything_to_undo
+            && !change.is_rescue
+            && !lasting.any(|effect| effect.has_ended_harm(self.state, group))
+    }
+
+    fn change_step_view(
+        &self,
+        group: &Group,
+        step: &ChangeStep,
+        state: ChangeStepState,
+    ) -> v1::ChangeStepView {
+        let operations = || progress::operations_of(self.state, step);
+        let mut what: Vec<_> = operations().map(describe_operation).collect();
+        if let Some(revision) = step
+            .revision
+            .and_then(|number| group.configs.revision(number))
+        {
+            what.extend(revision.describe());
+        }
+        let had_nothing_to_do =
+            state == ChangeStepState::Succeeded && step.kind != ChangeStepKind::Abort;
+        if what.is_empty() && !had_nothing_to_do {
+            what.push(step.task.clone());
+        }
+
+        v1::ChangeStepView {
+            kind: step.kind.into(),
+            state: state.into(),
+            plugins: if what.is_empty() {
+                Vec::new()
+            } else {
+                step.plugins.iter().cloned().collect()
+            },
+            what,
+            releases: operations().map(release_view).collect(),
+            revision: step.revision.unwrap_or_default(),
+        }
+    }
+
+    /// What the step was to do, and has not done.
+    fn list_missing(
+        &self,
+        group: &Group,
+        step: &ChangeStep,
+        state: ChangeStepState,
+    ) -> Vec<String> {
+        if matches!(state, ChangeStepState::Pending | ChangeStepState::Skipped) {
+            return vec![step.task.clone()];
+        }
+        let mut missing: Vec<_> = progress::operations_of(self.state, step)
+            .flat_map(list_missing_of_operation)
+            .collect();
+        let Some(revision) = step
+            .revision
+            .and_then(|number| group.configs.revision(number))
+        else {
+            return missing;
+        };
+        let refused = progress::find_written(&group.configs, revision.number)
+            .map_or(0, progress::count_refused);
+        if step.rollback.is_some() {
+            missing.extend(revision.describe());
+        } else if refused > 0 {
+            missing.push(format!(
+                "{} that Kong rejected",
+                plural::count(refused, "configuration")
+            ));
+        }
+        missing
+    }
+}
+
+fn decide_outcome(
+    is_running: bool,
+    failure: Option<&Fault>,
+    effects: &[&Effect<'_>],
+) -> ChangeOutcome {
+    let is_in_effect = effects.iter().any(|effect| effect.undone_by.is_none());
+    match failure {
+        _ if is_running => ChangeOutcome::Running,
+        _ if !effects.is_empty() && !is_in_effect => ChangeOutcome::Undone,
+        None => ChangeOutcome::Succeeded,
+        Some(_) if is_in_effect => ChangeOutcome::Partial,
+        Some(_) => ChangeOutcome::Failed,
+    }
+}
+
+fn list_missing_of_operation(operation: &Operation) -> Vec<String> {
+    let line = describe_operation(operation);
+    let mut missing = Vec::new();
+    match progress::operation_state(operation) {
+        ChangeStepState::Failed => missing.push(line),
+        ChangeStepState::Partial => {
+            let nodes: Vec<_> = operation
+                .missed_nodes()
+                .iter()
+                .map(NodeId::to_string)
+                .collect();
+            if !nodes.is_empty() {
+                missing.push(format!("{line} on {}", join_names(&nodes)));
+            }
+            if !operation.refused.is_empty() {
+                let count = plural::count(operation.refused.len(), "configuration");
+                missing.push(format!(
+                    "{count} of {} that Kong rejected",
+                    operation.plugin
+                ));
+            }
+        }
+        _ => {}
+    }
+    missing
+}
+
+fn describe_operation(operation: &Operation) -> String {
+    let Operation {
+        plugin,
+        version,
+        previous_version,
+        ..
+    } = operation;
+    let line = match operation.kind {
+        OperationKind::Install => format!("{plugin} {version} installed"),
+        OperationKind::Upgrade => format!("{plugin} {previous_version} → {version}"),
+        OperationKind::Remove => format!("{plugin} {version} removed"),
+    };
+    match operation.entities.len() {
+        0 => line,
+        count => format!("{line}, with {}", plural::count(count, "configuration")),
+    }
+}
+
+fn release_view(operation: &Operation) -> v1::ReleaseChangeView {
+    let view = v1::ReleaseChangeView {
+        plugin: operation.plugin.to_string(),
+        operation: operation.id.to_string(),
+        from_digest: operation
+            .former_release()
+            .map(|former| former.release.to_string())
+            .unwrap_or_default(),
+        ..Default::default()
+    };
+    if operation.kind == OperationKind::Remove {
+        return v1::ReleaseChangeView {
+            from_version: operation.version.clone(),
+            ..view
+        };
+    }
+    v1::ReleaseChangeView {
+        from_version: operation.previous_version.clone(),
+        to_version: operation.version.clone(),
+        to_digest: operation.release.to_string(),
+        ..view
+    }
+}

@@ -1,0 +1,239 @@
+//! Takes one revision of a group's configurations back, and keeps what later revisions changed.
+//!
+//! This is a three-way merge of the sets before the revision, after it, and now. It goes field by
+//! field, and treats a list as one value.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use crate::compare::{Action, FieldChange, diff};
+use crate::exchange::{ConfigSet, Request};
+use crate::secret::{Secrets, child_path};
+use crate::{Entry, Scope};
+
+/// A configuration that a revision created, updated or deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct Edit<'a> {
+    pub id: &'a str,
+    /// The configuration after the revision, or before it for a deletion.
+    pub entry: &'a Entry,
+    before: Option<&'a Entry>,
+    after: Option<&'a Entry>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Revert {
+    /// Restores the former values, even of `conflicts`.
+    pub request: Request,
+    pub conflicts: Vec<Conflict>,
+}
+
+/// A configuration that is neither as the revision left it, nor as before.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    pub id: String,
+    pub plugin: String,
+    /// Such as "config.minute of rate-limiting for service shop".
+    pub subject: String,
+}
+
+/// Lists the edits of the revision that turned the set `before` into `after`.
+pub fn list_edits<'a>(before: &'a ConfigSet, after: &'a ConfigSet) -> Vec<Edit<'a>> {
+    let old_entries = index_by_id(before);
+    let new_entries = index_by_id(after);
+    let mut edits = Vec::new();
+    for id in &after.changed {
+        let new = new_entries.get(id.as_str()).copied();
+        // An adopted entity was in Kong before it was in a set.
+        let adopted = after
+            .adopted
+            .get(id)
+            .filter(|_| !after.created.contains(id));
+        let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
+        let old = old_entries
+            .get(id.as_str())
+            .copied()
+            .or(adopted)
+            .filter(|_| !is_new_to_kong);
+        if let Some(entry) = new.or(old)
+            && old != new
+        {
+            edits.push(Edit {
+                id,
+                entry,
+                before: old,
+                after: new,
+            });
+        }
+    }
+    edits
+}
+
+impl Edit<'_> {
+    pub fn action(&self) -> Action {
+        match (self.before, self.after) {
+            (None, _) => Action::Create,
+            (_, None) => Action::Delete,
+            _ => Action::Update,
+        }
+    }
+
+    /// The fields that differ. A set has no schemas, so every value counts as secret.
+    pub fn list_fields(&self) -> Vec<FieldChange> {
+        diff(
+            &settings_of(self.before),
+            &settings_of(self.after),
+            &Secrets::all(),
+        )
+    }
+}
+
+/// Builds the request that takes back what the revision from `before` to `after` did to `plugins`.
+pub fn plan(
+    before: &ConfigSet,
+    after: &ConfigSet,
+    current: &ConfigSet,
+    plugins: &BTreeSet<String>,
+) -> Revert {
+    let by_id = index_by_id(current);
+    let by_scope: BTreeMap<(&String, &Scope), &Entry> = current
+        .entries
+        .iter()
+        .map(|entry| ((&entry.name, &entry.scope), entry))
+        .collect();
+    let mut revert = Revert::default();
+    // Routes and services may have been renamed since, so the request has their ids too.
+    let parents = current.parents.iter().chain(&before.parents);
+    revert.request.parents = Some(
+        parents
+            .map(|(id, scope)| (id.clone(), scope.clone()))
+            .collect(),
+    );
+
+    let mut edits = list_edits(before, after);
+    edits.retain(|edit| plugins.contains(&edit.entry.name));
+    let edited_ids: BTreeSet<_> = edits.iter().map(|edit| Some(edit.id)).collect();
+    for edit in &edits {
+        // A later revision may have put a configuration with another id in its place.
+        let successor = by_scope
+            .get(&(&edit.entry.name, &edit.entry.scope))
+            .filter(|entry| !edited_ids.contains(&entry.id.as_deref()));
+        revert.add(edit, by_id.get(edit.id).or(successor).copied());
+    }
+    revert
+}
+
+impl Revert {
+    fn add(&mut self, edit: &Edit<'_>, current: Option<&Entry>) {
+        let before = settings_of(edit.before);
+        let after = settings_of(edit.after);
+        let now = settings_of(current);
+        let was_moved =
+            matches!((edit.before, edit.after), (Some(old), Some(new)) if old.scope != new.scope);
+        if now == before && !was_moved {
+            return;
+        }
+
+        let id = current
+            .and_then(|entry| entry.id.as_deref())
+            .unwrap_or(edit.id);
+        let mut conflicts = Vec::new();
+        let merged = merge(&[], &before, &after, &now, &mut conflicts);
+        match edit.before {
+            Some(former) => self.request.entries.push(with_settings(former, id, merged)),
+            None => {
+                self.request.delete.insert(id.to_owned());
+            }
+        }
+
+        if let Some(path) = conflicts.first() {
+            let configuration = edit.entry.scope.subject(&edit.entry.name);
+            // Deeper parts of a path can be keys of a map, which are values.
+            let field = path[..path.len().min(2)].join(".");
+            self.conflicts.push(Conflict {
+                id: id.to_owned(),
+                plugin: edit.entry.name.clone(),
+                subject: if field.is_empty() {
+                    configuration
+                } else {
+                    format!("{field} of {configuration}")
+                },
+            });
+        }
+    }
+}
+
+/// Returns `now` with `before` wherever `after` differs from that. Null stands for an absent value.
+fn merge(
+    path: &[String],
+    before: &Value,
+    after: &Value,
+    now: &Value,
+    conflicts: &mut Vec<Vec<String>>,
+) -> Value {
+    if before == after {
+        return now.clone();
+    }
+    if now == after || now == before {
+        return before.clone();
+    }
+
+    // An absent record has no fields, but an absent configuration is no empty one.
+    let versions = [before, after, now];
+    let is_record = |value: &&Value| value.is_object() || (value.is_null() && !path.is_empty());
+    if !versions.iter().all(is_record) {
+        conflicts.push(path.to_vec());
+        return before.clone();
+    }
+    let names: BTreeSet<_> = versions
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flat_map(Map::keys)
+        .collect();
+    let mut merged = Map::new();
+    for name in names {
+        let value = merge(
+            &child_path(path, name),
+            &before[name],
+            &after[name],
+            &now[name],
+            conflicts,
+        );
+        // An explicit null switches a default off, so it differs from an absent field.
+        let source = if before.get(name) == after.get(name) {
+            now
+        } else {
+            before
+        };
+        if !value.is_null() || source.get(name).is_some() {
+            merged.insert(name.clone(), value);
+        }
+    }
+    Value::Object(merged)
+}
+
+/// All that can change in a configuration without making it another one. Null for no entry.
+fn settings_of(entry: Option<&Entry>) -> Value {
+    let mut settings = serde_json::to_value(entry).unwrap_or_default();
+    if let Some(fields) = settings.as_object_mut() {
+        fields.retain(|name, _| !matches!(name.as_str(), "id" | "name" | "scope"));
+    }
+    settings
+}
+
+fn with_settings(entry: &Entry, id: &str, mut settings: Value) -> Entry {
+    settings["name"] = entry.name.as_str().into();
+    Entry {
+        id: Some(id.to_owned()),
+        scope: entry.scope.clone(),
+        ..serde_json::from_value(settings).expect("each field comes from an entry")
+    }
+}
+
+fn index_by_id(set: &ConfigSet) -> BTreeMap<&str, &Entry> {
+    set.entries
+        .iter()
+        .filter_map(|entry| Some((entry.id.as_deref()?, entry)))
+        .collect()
+}

@@ -1,0 +1,68 @@
+//! Decides whether a person has reviewed every change that is due now.
+//!
+//! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted
+//! `apply` has made some already.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange, UnplannedField};
+
+use crate::compare::Action;
+
+/// `unplanned` are the fields that installs have changed in a schema since the review.
+pub fn covers(
+    reviewed: &[ConfigChange],
+    unplanned: &[UnplannedField],
+    due: &[ConfigChange],
+) -> bool {
+    let reviewed: BTreeMap<_, _> = reviewed
+        .iter()
+        .map(|change| (identify(change), &change.fields))
+        .collect();
+    let mut planned = due
+        .iter()
+        .filter(|change| !is_plugin_unplanned(unplanned, &change.plugin));
+    planned.all(|change| {
+        let shown = reviewed.get(&identify(change));
+        if change.action != Action::Update {
+            return shown.is_some();
+        }
+        change.fields.iter().all(|field| {
+            shown.is_some_and(|fields| fields.contains(field))
+                || follows_from_release(unplanned, &change.plugin, field)
+        })
+    })
+}
+
+/// Whether the plugin's schema was unknown before its install, so that no plan could show anything.
+fn is_plugin_unplanned(unplanned: &[UnplannedField], plugin: &str) -> bool {
+    unplanned
+        .iter()
+        .any(|field| field.plugin == plugin && field.path.is_empty())
+}
+
+/// The key that matches a change with a reviewed one. The configuration's id is no use here: it is
+/// derived from the id of its route, which may not have existed at the review.
+fn identify(change: &ConfigChange) -> [&str; 3] {
+    [&change.action, &change.plugin, &change.scope]
+}
+
+/// Whether an install has changed this field in the schema. If a release adds a field again that an
+/// earlier one had, Kong shows its old value. The files reset that, which no review could foresee.
+fn follows_from_release(
+    unplanned: &[UnplannedField],
+    plugin: &str,
+    field: &ConfigFieldChange,
+) -> bool {
+    unplanned
+        .iter()
+        .filter(|changed| changed.plugin == plugin)
+        .any(|changed| {
+            is_within(&field.path, &changed.path) || is_within(&changed.path, &field.path)
+        })
+}
+
+fn is_within(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}

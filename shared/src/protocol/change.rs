@@ -1,0 +1,76 @@
+//! The kinds and states of a *change*, which is what one command did in a group.
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::v1::ChangeView;
+use crate::word_enum;
+
+word_enum! {
+    /// The kind of command that made a change.
+    #[derive(Serialize, Deserialize)]
+    pub enum ChangeKind {
+        Apply = "apply",
+        Install = "install",
+        Configure = "configure",
+        Remove = "remove",
+        Undo = "undo",
+    }
+}
+
+word_enum! {
+    #[derive(Serialize, Deserialize)]
+    pub enum ChangeStepKind {
+        Install = "install",
+        Configure = "configure",
+        Remove = "remove",
+        /// Ends the running operations of the change that is being undone.
+        Abort = "abort",
+        /// Brings former releases back.
+        Return = "return",
+        /// Takes configurations back.
+        Revert = "revert",
+    }
+}
+
+word_enum! {
+    pub enum ChangeStepState {
+        Pending = "pending",
+        Running = "running",
+        Succeeded = "succeeded",
+        /// It is in effect, but without some node, plugin or configuration.
+        Partial = "partial",
+        /// It was rejected or rolled back.
+        Failed = "failed",
+        /// The change stopped before it.
+        Skipped = "skipped",
+    }
+}
+
+word_enum! {
+    pub enum ChangeOutcome {
+        Running = "running",
+        Succeeded = "succeeded",
+        /// A part is in effect, and another is missing.
+        Partial = "partial",
+        /// Nothing of it is in effect.
+        Failed = "failed",
+        /// Later changes took all of it back.
+        Undone = "undone",
+    }
+}
+
+impl ChangeView {
+    pub fn is_running(&self) -> bool {
+        self.outcome == ChangeOutcome::Running
+    }
+
+    /// One line for each release and configuration of all steps.
+    pub fn lines(&self) -> impl Iterator<Item = &String> {
+        self.steps.iter().flat_map(|step| &step.what)
+    }
+
+    pub fn touches(&self, plugin: &str) -> bool {
+        let mut plugins = self.steps.iter().flat_map(|step| &step.plugins);
+        plugins.any(|name| name == plugin)
+    }
+}

@@ -23,6 +23,8 @@ use crate::request;
 
 const MAX_STEPS: usize = 64;
 const MAX_INTENT_BYTES: usize = 128;
+/// For the names of all plugins that one step configures. That is room for about a thousand.
+const MAX_NAMES_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]
 pub struct ChangePlan {
@@ -103,8 +105,14 @@ impl ChangePlan {
             install.group.clone_from(&group);
             install.reason.clone_from(reason);
             install.rehearse = false;
+            // The step's dry run rejects an invalid digest.
+            step.releases
+                .extend(request::parse_digest(&install.digest).ok());
         }
         for removal in &mut requests.removals {
+            // The batch gives it the same id. By that, admission finds the removal's step.
+            removal.request_id = request::derive_request_id(&id, &group, &removal.plugin);
+            step.request_ids.insert(removal.request_id.clone());
             removal.group.clone_from(&group);
             removal.reason.clone_from(reason);
         }
@@ -188,7 +196,10 @@ fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Faul
     );
     let step = build_step(ChangeStepKind::Configure, &verb, plugins);
     // The names go into the log before Kong has checked them.
-    request::parse_reason(&step.task).map_err(|_| invalid("a planned change names no plugin"))?;
+    let names: String = step.plugins.iter().map(String::as_str).collect();
+    if names.len() > MAX_NAMES_BYTES || names.contains(char::is_control) {
+        return Err(invalid("a planned change names no plugin"));
+    }
     Ok(step)
 }
 

@@ -59,6 +59,15 @@ pub(super) fn assign(
     Ok(())
 }
 
+/// Lets the removal of a harmful plugin pass the maintenance windows. It is not watched, because an
+/// abort would bring the harm back.
+pub(super) fn assign_to_removal(state: &ClusterState, operation: &mut Operation) {
+    if is_step_of_rescue(state, operation) {
+        operation.policy.purpose = Purpose::Rescue;
+        operation.policy.traffic = TrafficCheck::Off;
+    }
+}
+
 /// Whether the operation belongs to the undo of a whole change, and that began as a rescue.
 fn is_step_of_rescue(state: &ClusterState, operation: &Operation) -> bool {
     let changes = state

@@ -8,7 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
-use crate::{Decision, operation_request, policy, recognize_retry, request};
+use crate::{Decision, operation_request, policy, purpose, recognize_retry, request};
 
 pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<Decision, Fault> {
     let state = sources.state;
@@ -53,5 +53,6 @@ pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<D
         })?;
     operation.policy.stop_after = stop_after;
     operation.policy.configs_gone = request.configs_gone;
+    purpose::assign_to_removal(state, &mut operation);
     Ok(Decision::Start(operation))
 }

@@ -72,7 +72,7 @@ pub fn apply(
 }
 
 /// Like [`apply`], with `who` as the author in the audit log. Every command that changes something
-/// leaves one record, unless it is only about an ephemeral node, such as a container.
+/// leaves a record, unless it is only about an ephemeral node, such as a container.
 ///
 /// # Errors
 /// As [`apply`].

@@ -139,6 +139,9 @@ impl Api {
         if let Some(number) = repeated {
             return self.describe_change(&group, number).await;
         }
+        if plan.change.steps.is_empty() {
+            return Err(Fault::new(Code::SUPERSEDED, "the same undo has just ended"));
+        }
 
         let steps = self.try_steps(&plan).await?;
         ensure_undo_has_work(&plan, &steps)?;

@@ -231,7 +231,9 @@ impl Artifacts {
         }
     }
 
-    async fn clean_up_sealed_files(&self, referenced: BTreeSet<Digest>) {
+    async fn clean_up_sealed_files(&self, mut referenced: BTreeSet<Digest>) {
+        // A running backup still needs the requests of a change that has ended meanwhile.
+        referenced.extend(self.list_reserved());
         let deletion = self.delete_unreferenced_sealed(referenced, UNREFERENCED_GRACE);
         if let Err(fault) = deletion.await {
             tracing::warn!(%fault, "cannot delete saved configurations that are no longer needed");

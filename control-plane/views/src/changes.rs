@@ -63,10 +63,11 @@ impl ViewSources<'_> {
         let mut views = Vec::new();
         for (name, group) in &self.state.groups {
             if let Some(newest) = group.changes.last() {
-                views.extend(self.changes(name, |change| {
+                let latest = self.changes(name, |change| {
                     change.number + CHANGES_IN_STATUS > newest.number
                         || progress::is_running(self.state, group, change)
-                }));
+                });
+                views.extend(latest.into_iter().map(|view| hide_refusal(group, view)));
             }
         }
         views.sort_by_key(|view| Reverse(view.created_at.map(|at| (at.seconds, at.nanos))));
@@ -209,6 +210,19 @@ impl ViewSources<'_> {
         }
         missing
     }
+}
+
+/// Kong's reason to reject a configuration may quote a value, and callers of all groups read the
+/// status.
+fn hide_refusal(group: &Group, mut view: v1::ChangeView) -> v1::ChangeView {
+    if let Some(error) = &mut view.error {
+        let revisions = group.configs.revisions.iter();
+        let mut refusals = revisions.flat_map(|revision| revision.applied.iter().flatten());
+        if refusals.any(|(_, refusal)| refusal.message == error.message) {
+            error.message = "Kong has rejected a configuration".into();
+        }
+    }
+    view
 }
 
 fn decide_outcome(

@@ -38,23 +38,19 @@ pub struct Conflict {
     pub subject: String,
 }
 
-/// Lists the edits of the revision that turned the set `before` into `after`.
+/// Lists the edits of the revision that turned the set `before` into `after`. Both must be as
+/// they were stored, with their pending writes.
 pub fn list_edits<'a>(before: &'a ConfigSet, after: &'a ConfigSet) -> Vec<Edit<'a>> {
     let old_entries = index_by_id(before);
     let new_entries = index_by_id(after);
     let mut edits = Vec::new();
     for id in &after.changed {
         let new = new_entries.get(id.as_str()).copied();
-        // An adopted entity was in Kong before it was in a set.
-        let adopted = after
-            .adopted
-            .get(id)
-            .filter(|_| !after.created.contains(id));
         let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
         let old = old_entries
             .get(id.as_str())
             .copied()
-            .or(adopted)
+            .or_else(|| find_adopted(before, after, id))
             .filter(|_| !is_new_to_kong);
         if let Some(entry) = new.or(old)
             && old != new
@@ -70,7 +66,19 @@ pub fn list_edits<'a>(before: &'a ConfigSet, after: &'a ConfigSet) -> Vec<Edit<'
     edits
 }
 
+/// The entity as Kong had it, if this very revision has taken it over. A set also keeps the copies
+/// from earlier revisions.
+fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Option<&'a Entry> {
+    let original = after.adopted.get(id)?;
+    let was_managed = before.owned.contains(id) && before.adopted.get(id) == Some(original);
+    (!was_managed && !after.created.contains(id)).then_some(original)
+}
+
 impl Edit<'_> {
+    fn changes_scope(&self) -> bool {
+        matches!((self.before, self.after), (Some(old), Some(new)) if old.scope != new.scope)
+    }
+
     pub fn action(&self) -> Action {
         match (self.before, self.after) {
             (None, _) => Action::Create,
@@ -104,12 +112,8 @@ pub fn plan(
         .collect();
     let mut revert = Revert::default();
     // Routes and services may have been renamed since, so the request has their ids too.
-    let parents = current.parents.iter().chain(&before.parents);
-    revert.request.parents = Some(
-        parents
-            .map(|(id, scope)| (id.clone(), scope.clone()))
-            .collect(),
-    );
+    let mut parents = before.parents.clone();
+    parents.extend(current.parents.clone());
 
     let mut edits = list_edits(before, after);
     edits.retain(|edit| plugins.contains(&edit.entry.name));
@@ -120,7 +124,13 @@ pub fn plan(
             .get(&(&edit.entry.name, &edit.entry.scope))
             .filter(|entry| !edited_ids.contains(&entry.id.as_deref()));
         revert.add(edit, by_id.get(edit.id).or(successor).copied());
+        if edit.changes_scope()
+            && let Some(former) = before.parents.get(edit.id)
+        {
+            parents.insert(edit.id.to_owned(), former.clone());
+        }
     }
+    revert.request.parents = Some(parents);
     revert
 }
 
@@ -129,9 +139,8 @@ impl Revert {
         let before = settings_of(edit.before);
         let after = settings_of(edit.after);
         let now = settings_of(current);
-        let was_moved =
-            matches!((edit.before, edit.after), (Some(old), Some(new)) if old.scope != new.scope);
-        if now == before && !was_moved {
+        let must_move_back = edit.changes_scope() && current.is_some();
+        if (now == before || before == after) && !must_move_back {
             return;
         }
 
@@ -141,7 +150,11 @@ impl Revert {
         let mut conflicts = Vec::new();
         let merged = merge(&[], &before, &after, &now, &mut conflicts);
         match edit.before {
-            Some(former) => self.request.entries.push(with_settings(former, id, merged)),
+            Some(former) => {
+                // A later revision may have moved the configuration.
+                let place = current.filter(|_| !must_move_back).unwrap_or(former);
+                self.request.entries.push(with_settings(place, id, merged));
+            }
             None => {
                 self.request.delete.insert(id.to_owned());
             }
@@ -237,3 +250,6 @@ fn index_by_id(set: &ConfigSet) -> BTreeMap<&str, &Entry> {
         .filter_map(|entry| Some((entry.id.as_deref()?, entry)))
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -34,7 +34,8 @@ use crate::{hybrid, request};
 /// The value of `UndoChangeRequest::id` for the newest change.
 const NEWEST: u32 = 0;
 
-/// For a retry, the plan has no steps: the caller finds the change of the first try by its key.
+/// For a retry, and while the same undo runs, the plan has no steps. The caller then finds the
+/// earlier change with [`changes::find_repeated`].
 pub fn plan_undo(
     sources: ViewSources<'_>,
     request: &v1::UndoChangeRequest,
@@ -59,6 +60,15 @@ pub fn plan_undo(
         .groups
         .get(&name)
         .ok_or_else(|| unknown_group(&name))?;
+    let undone = find_change(&name, group, request.id)?;
+    let plugins = BTreeSet::from_iter(&request.plugins);
+    let intent = format!("undo {} {plugins:?}", undone.number);
+    let is_running = changes::find_running(state, group, &intent).is_some();
+    plan.change.intent = Some(intent);
+    if is_running {
+        return Ok(plan);
+    }
+
     let mut lasting = effects::list(state, group, &group.changes);
     lasting.retain(|effect| effect.undone_by.is_none());
     let planner = Planner {
@@ -66,7 +76,7 @@ pub fn plan_undo(
         request,
         name: &name,
         group,
-        undone: find_change(&name, group, request.id)?,
+        undone,
         lasting,
     };
     planner.fill(&mut plan)?;
@@ -193,6 +203,12 @@ impl<'a> Planner<'a> {
                 ..ChangeStep::new(ChangeStepKind::Abort)
             };
             plan.add_step(step, v1::ChangeStepRequest::default());
+            if !self.request.plugins.is_empty() {
+                plan.warnings.push(format!(
+                    "change {} stops as a whole, and plugins that roll out together also roll back together",
+                    self.undone.number
+                ));
+            }
         }
     }
 
@@ -245,21 +261,28 @@ impl<'a> Planner<'a> {
     ) -> Result<(), Fault> {
         let mut returns = v1::ChangeStepRequest::default();
         let mut removals = v1::ChangeStepRequest::default();
+        let mut releases = BTreeSet::new();
         for operation in list_operations(effects) {
             if !self.needs_undo(operation)? {
                 continue;
             }
-            if operation.former_release().is_some() {
+            if let Some(former) = operation.former_release() {
+                releases.insert(former.release);
                 returns.undos.push(self.build_return(operation)?);
                 plan.warnings.extend(self.warn_of_later_values(operation));
             } else {
                 removals.removals.push(self.build_removal(operation)?);
             }
         }
-        for requests in [returns, removals] {
-            if requests != v1::ChangeStepRequest::default() {
-                plan.add_step(describe_step(&requests)?, requests);
-            }
+        if !returns.undos.is_empty() {
+            let step = ChangeStep {
+                releases,
+                ..describe_step(&returns)?
+            };
+            plan.add_step(step, returns);
+        }
+        if !removals.removals.is_empty() {
+            plan.add_step(describe_step(&removals)?, removals);
         }
         Ok(())
     }

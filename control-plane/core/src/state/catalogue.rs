@@ -306,7 +306,7 @@ pub(super) fn drop_if_replaceable(state: &mut ClusterState, digest: &Digest) {
     }
 }
 
-/// Drops releases of `plugin` that no group has, no running operation needs and no operation ever
+/// Drops releases of `plugin` that no group has, no running change needs and no operation ever
 /// installed successfully. So a fixed plugin can be tried again under the same version.
 pub(super) fn drop_unused_releases(state: &mut ClusterState, plugin: &PluginName) {
     let mut used = BTreeSet::new();
@@ -317,6 +317,9 @@ pub(super) fn drop_unused_releases(state: &mut ClusterState, plugin: &PluginName
                 .values()
                 .filter_map(|installed| installed.release),
         );
+        for change in &group.changes {
+            used.extend(change.pending_releases());
+        }
     }
     for operation in state.live_operations() {
         used.insert(operation.release);

@@ -29,7 +29,8 @@ use super::rejections::{id_reused, outdated, unknown_group};
 pub use super::stored::changes::{Change, ChangeStep};
 pub(super) use recording::{record_earlier_changes, record_parts};
 
-/// The newest changes that a group keeps, with all that their undo needs. A running one stays too.
+/// The newest changes that a group keeps, with all that their undo needs. Older ones stay
+/// while the leader works with them.
 pub const KEPT_CHANGES: usize = 50;
 
 /// The changes of a group, oldest first. Members below feature level 6 store none, so there they
@@ -212,7 +213,7 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
     let excess = record.changes.len().saturating_sub(KEPT_CHANGES);
     let forgotten: Vec<u32> = record.changes[..excess]
         .iter()
-        .filter(|change| !progress::is_running(state, record, change))
+        .filter(|change| !is_needed(state, record, change))
         .map(|change| change.number)
         .collect();
     if let Some(record) = state.groups.get_mut(group) {
@@ -220,4 +221,18 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
             .changes
             .retain(|change| !forgotten.contains(&change.number));
     }
+}
+
+/// A revision that Kong lacks does not count. Its successors include it, and the history of a group
+/// whose Kong is down must not grow without a limit.
+fn is_needed(state: &ClusterState, group: &Group, change: &Change) -> bool {
+    let has_live_operation = change
+        .operations()
+        .filter_map(|id| state.operations.get(id))
+        .any(|operation| !operation.phase.has_ended());
+    let is_being_undone = group
+        .changes
+        .iter()
+        .any(|undo| undo.undoes == Some(change.number) && undo.next_step().is_some());
+    change.next_step().is_some() || has_live_operation || is_being_undone
 }

@@ -22,6 +22,8 @@ use super::model::{ClusterState, Release};
 pub enum Need {
     Operation(OperationId),
     Group(GroupName),
+    /// A later step of this change installs it.
+    Change(GroupName, u32),
     /// The node has missed a change. Only the leader knows that, from the agent's report.
     Node(NodeId),
     Undo(GroupName),
@@ -32,6 +34,9 @@ impl fmt::Display for Need {
         match self {
             Self::Operation(id) => write!(f, "operation {id} uses it"),
             Self::Group(group) => write!(f, "group {group} runs it"),
+            Self::Change(group, number) => {
+                write!(f, "change {number} of group {group} will install it")
+            }
             Self::Node(node) => write!(f, "node {node} still runs it"),
             Self::Undo(group) => write!(f, "the next undo in group {group} returns to it"),
         }
@@ -52,6 +57,10 @@ impl Need {
                     .all_nodes()
                     .group(group)
             ),
+            Self::Change(group, number) => format!(
+                "wait for its end: {}",
+                SuggestedCommand::new("history").arg(number).group(group)
+            ),
             Self::Node(node) => {
                 format!("let it catch up, or decommission it: kctl node get {node}")
             }
@@ -69,6 +78,11 @@ impl Need {
 pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -> Option<Need> {
     let Release { plugin, digest, .. } = release;
     for (name, group) in &state.groups {
+        for change in &group.changes {
+            if change.pending_releases().any(|pending| pending == *digest) {
+                return Some(Need::Change(name.clone(), change.number));
+            }
+        }
         let Some(record) = group.plugins.get(plugin) else {
             continue;
         };

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use kctl_core::state::configs::Configs;
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
 use kctl_shared::name::NodeId;
@@ -47,9 +48,19 @@ pub(super) fn list_revisions(
         .groups
         .iter()
         .filter(move |(name, _)| is_hybrid || Some(*name) == own_group)
-        .flat_map(|(_, group)| group.configs.revisions.windows(2))
-        .filter_map(|pair| match pair {
-            [revision, next] if next.is_undo() => Some(revision.at..next.at),
-            _ => None,
-        })
+        .flat_map(|(_, group)| list_undone_periods(&group.configs))
+}
+
+fn list_undone_periods(configs: &Configs) -> impl Iterator<Item = Range<Timestamp>> {
+    let undos = configs
+        .revisions
+        .iter()
+        .filter(|revision| revision.is_undo());
+    undos.filter_map(move |undo| {
+        let undone = match undo.reverts {
+            Some(number) => configs.revision(number),
+            None => configs.revision_before(undo),
+        };
+        Some(undone?.at..undo.at)
+    })
 }

@@ -75,6 +75,9 @@ fn describe_removal(round: &PlanningRound<'_>) -> String {
             let nodes = removal::judge_nodes(round, changed_at);
             describe_group_change(round.state, round.fleet, &round.operation.group, &nodes)
         }
+        None if round.operation.policy.purpose.goes_back() => {
+            "not checked (the removal is a rescue)".to_owned()
+        }
         // The traffic was not watched: either the cluster cannot do so, or the user declined.
         None if round.state.feature_level < Level::FOUR => OLDER_MEMBER.to_owned(),
         None => UNCHECKED.to_owned(),

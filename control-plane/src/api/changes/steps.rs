@@ -185,6 +185,8 @@ impl Api {
                 .get(group)
                 .into_iter()
                 .flat_map(|record| progress::list_operations_to_abort(state, record, undo, step))
+                // Past its last step, an operation can only end.
+                .filter(|operation| operation.current_step().is_some())
                 .map(|operation| operation.id.clone())
                 .collect()
         });
@@ -199,7 +201,7 @@ impl Api {
                 Err(fault)
                     if matches!(
                         fault.code,
-                        Code::OPERATION_ENDED | Code::PAST_POINT_OF_NO_RETURN
+                        Code::OPERATION_ENDED | Code::PAST_POINT_OF_NO_RETURN | Code::ATTACHING
                     ) => {}
                 result => result?,
             }

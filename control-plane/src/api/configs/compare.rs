@@ -237,7 +237,7 @@ impl Api {
     }
 
     /// Loads the set of a revision, without the writes that Kong has got.
-    pub(super) async fn load_written_set(
+    async fn load_written_set(
         &self,
         group: &GroupName,
         revision: Option<&ConfigRevision>,

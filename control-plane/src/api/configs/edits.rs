@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits};
+use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits, is_outdated};
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::revert;
@@ -100,7 +100,20 @@ impl Api {
         if former.is_none() && number > 1 {
             return Ok(None);
         }
-        let before = self.load_written_set(group, former).await?;
+        // Keep the former set's pending writes: Kong may have got them only after the comparison
+        // for `revision`, whose set then lists them too.
+        let mut before = self
+            .load_config_set(group, former.map(|former| former.set))
+            .await?;
+        self.consensus.with_state(|state| {
+            // A removal and a new install between the two have deleted the plugin's configurations.
+            if let Some((record, former)) = state.groups.get(group).zip(former) {
+                before.forget(|entry| {
+                    is_outdated(record, &entry.name, former.at)
+                        && !is_outdated(record, &entry.name, revision.at)
+                });
+            }
+        });
         let after = self.load_config_set(group, Some(revision.set)).await?;
         Ok(Some((before, after)))
     }

@@ -1,7 +1,7 @@
 //! The step of an undo that takes one revision of configurations back, and keeps later ones.
 
 use kctl_admission::change::conflict;
-use kctl_core::state::changes::Change;
+use kctl_core::state::changes::{Change, progress};
 use kctl_core::state::configs::Configs;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::compare::Action;
@@ -36,10 +36,11 @@ impl Api {
         let follows_other_release = undo.steps[..index].iter().any(|earlier| {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
-        if follows_other_release {
-            let mut edits = self
-                .load_edits(group, step.reverts.unwrap_or_default())
-                .await?;
+        // A comparison would show no difference while Kong still lacks the revision.
+        let number = step.reverts.unwrap_or_default();
+        let is_unwritten = progress::find_written(&self.copy_configs(group), number).is_none();
+        if follows_other_release || is_unwritten {
+            let mut edits = self.load_edits(group, number).await?;
             edits.retain(|edit| step.plugins.contains(&edit.plugin));
             return Ok(edits.into_iter().map(invert).collect());
         }

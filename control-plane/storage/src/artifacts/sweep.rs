@@ -101,6 +101,14 @@ impl Artifacts {
     }
 
     /// Those of `digests` that this member's catalogue lacks.
+    pub(super) fn list_reserved(&self) -> BTreeSet<Digest> {
+        let mut digests = BTreeSet::new();
+        for reserved in self.lock_reservations().iter().filter_map(Weak::upgrade) {
+            digests.extend(reserved.iter().copied());
+        }
+        digests
+    }
+
     fn missing_from_catalogue(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
         self.consensus
             .with_state(|state| digests.retain(|digest| !state.releases.contains_key(digest)));

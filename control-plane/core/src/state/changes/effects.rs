@@ -94,8 +94,8 @@ fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -
                 .revision
                 .and_then(|number| group.configs.revision(number))
         {
-            for plugin in group.configs.list_edited_plugins(revision) {
-                add(Part::Configs(revision), plugin);
+            for plugin in &step.plugins {
+                add(Part::Configs(revision), plugin.as_str());
             }
         }
     }

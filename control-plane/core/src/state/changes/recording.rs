@@ -104,15 +104,14 @@ fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str)
     if operation.policy.rehearsal_only {
         return;
     }
-    let id = operation.command_id();
-    if find_step(changes, id).is_none() {
+    if find_step(changes, Part::Release(operation)).is_none() {
         let (kind, step_kind) = match operation.kind {
             OperationKind::Remove => (ChangeKind::Remove, ChangeStepKind::Remove),
             _ if operation.undo_to.is_some() => (ChangeKind::Undo, ChangeStepKind::Return),
             _ => (ChangeKind::Install, ChangeStepKind::Install),
         };
         let request = RequestKey {
-            id: id.to_owned(),
+            id: operation.command_id().to_owned(),
             body: operation.request_body.clone(),
         };
         let change = Change {
@@ -123,7 +122,7 @@ fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str)
         };
         push_with_one_step(changes, change, step_kind);
     }
-    if let Some(step) = find_step(changes, id) {
+    if let Some(step) = find_step(changes, Part::Release(operation)) {
         step.plugins.insert(operation.plugin.to_string());
         step.operations.push(operation.id.clone());
     }
@@ -143,8 +142,7 @@ fn add_revision(
         return;
     }
 
-    let id = &revision.request.id;
-    if find_step(changes, id).is_none() {
+    if find_step(changes, Part::Configs(revision)).is_none() {
         let (kind, step_kind) = match revision.intent {
             _ if revision.is_undo() => (ChangeKind::Undo, ChangeStepKind::Revert),
             Some(_) => (ChangeKind::Apply, ChangeStepKind::Configure),
@@ -159,9 +157,12 @@ fn add_revision(
         };
         push_with_one_step(changes, change, step_kind);
     }
-    if let Some(step) = find_step(changes, id) {
-        let plugins = configs.list_edited_plugins(revision);
-        step.plugins = plugins.into_iter().map(str::to_owned).collect();
+    if let Some(step) = find_step(changes, Part::Configs(revision)) {
+        // A revert covers its plugins even if Kong never got the values that it takes back.
+        if step.reverts.is_none() {
+            let plugins = configs.list_edited_plugins(revision);
+            step.plugins = plugins.into_iter().map(str::to_owned).collect();
+        }
         step.revision = Some(revision.number);
     }
 }
@@ -184,8 +185,22 @@ fn push_with_one_step(changes: &mut Vec<Change>, change: Change, kind: ChangeSte
     });
 }
 
-fn find_step<'a>(changes: &'a mut [Change], request_id: &str) -> Option<&'a mut ChangeStep> {
-    steps_mut(changes).find(|step| step.request_ids.contains(request_id))
+/// A client may give an operation and a revision the same request id, so the kind counts too.
+fn find_step<'a>(changes: &'a mut [Change], part: Part<'_>) -> Option<&'a mut ChangeStep> {
+    steps_mut(changes).find(|step| {
+        let writes_configs = matches!(
+            step.kind,
+            ChangeStepKind::Configure | ChangeStepKind::Revert
+        );
+        match part {
+            Part::Release(operation) => {
+                !writes_configs && step.request_ids.contains(operation.command_id())
+            }
+            Part::Configs(revision) => {
+                writes_configs && step.request_ids.contains(&revision.request.id)
+            }
+        }
+    })
 }
 
 /// The steps of all changes, those of the newest first.

@@ -20,7 +20,8 @@ pub struct Change {
     pub number: u32,
     pub kind: ChangeKind,
     pub request: RequestKey,
-    /// A hash of the state that an `apply` wants. By it, the same command finds this change again.
+    /// A hash of the state that an `apply` wants, or the subject of an undo. By it, the same
+    /// command finds this change again.
     pub intent: Option<String>,
     /// Empty if the change is older than feature level 6, and the audit log had forgotten it.
     pub author: String,
@@ -45,6 +46,8 @@ pub struct ChangeStep {
     /// What the step is to do, such as "install rate-guard 1.1.0". It has no configuration's value.
     pub task: String,
     pub plugins: BTreeSet<String>,
+    /// The releases that the step will install. The catalogue keeps them until then.
+    pub releases: BTreeSet<Digest>,
     /// The revision of configurations that the step takes back, for its `plugins`.
     pub reverts: Option<u32>,
     /// An operation, batch or revision with one of these request ids becomes a part of the step.
@@ -80,6 +83,15 @@ impl Change {
         self.requests.and(self.steps.get(self.started))
     }
 
+    /// The releases of the steps that may still start.
+    pub fn pending_releases(&self) -> impl Iterator<Item = Digest> {
+        self.steps
+            .iter()
+            .skip(self.started)
+            .filter(|_| self.requests.is_some())
+            .flat_map(|step| step.releases.iter().copied())
+    }
+
     pub fn operations(&self) -> impl Iterator<Item = &OperationId> {
         self.steps.iter().flat_map(|step| &step.operations)
     }
@@ -103,6 +115,7 @@ impl ChangeStep {
             kind,
             task: String::new(),
             plugins: BTreeSet::new(),
+            releases: BTreeSet::new(),
             reverts: None,
             request_ids: BTreeSet::new(),
             operations: Vec::new(),

@@ -19,6 +19,8 @@
 mod admission;
 #[path = "core/batch.rs"]
 mod batch;
+#[path = "core/changes.rs"]
+mod changes;
 #[path = "core/configs.rs"]
 mod configs;
 #[path = "core/database.rs"]

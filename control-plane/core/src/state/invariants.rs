@@ -6,7 +6,8 @@
 //! failed, or *excused*, which lets the operation go on without it.
 
 use super::batch;
-use super::model::ClusterState;
+use super::changes::{Change, ChangeStep, progress};
+use super::model::{ClusterState, Group};
 use super::operation::{OnFailure, Operation, OperationKind, Phase, StepKind, StepPhase};
 use crate::desired::node_spec;
 
@@ -22,6 +23,13 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut fail = |invariant, detail: String| violations.push(Violation { invariant, detail });
     check_plugins(state, &mut fail);
+    for (name, group) in &state.groups {
+        for change in &group.changes {
+            check_change(state, group, change, &mut |invariant| {
+                fail(invariant, format!("change {} of {name}", change.number));
+            });
+        }
+    }
 
     for operation in state.live_operations() {
         let holder = state
@@ -76,6 +84,44 @@ fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, Strin
                 fail("release-in-catalogue", format!("{group}/{name}: {digest}"));
             }
         }
+    }
+}
+
+/// A change keeps its parts, has its requests exactly while a step may start, and starts a step only
+/// after the operations of the former ones have ended and Kong has their revisions.
+fn check_change(
+    state: &ClusterState,
+    group: &Group,
+    change: &Change,
+    fail: &mut impl FnMut(&'static str),
+) {
+    let has_all_parts = change
+        .operations()
+        .all(|id| state.operations.contains_key(id))
+        && change
+            .revisions()
+            .all(|number| group.configs.revision(number).is_some());
+    if !has_all_parts {
+        fail("parts-of-a-change-exist");
+    }
+
+    let may_start_step = change.started < change.steps.len() && change.failure.is_none();
+    if change.requests.is_some() != may_start_step {
+        fail("requests-iff-a-step-may-start");
+    }
+
+    let Some(latest) = change.steps.iter().rposition(ChangeStep::has_parts) else {
+        return;
+    };
+    let are_former_steps_over = change.steps[..latest].iter().all(|step| {
+        progress::operations_of(state, step).all(|operation| operation.phase.has_ended())
+            && step
+                .revision
+                .is_none_or(|number| progress::find_written(&group.configs, number).is_some())
+    });
+    // A step gets its parts just before the leader records its start.
+    if latest > change.started || !are_former_steps_over {
+        fail("steps-of-a-change-start-in-order");
     }
 }
 

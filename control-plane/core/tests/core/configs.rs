@@ -24,6 +24,7 @@ use kctl_rollout::route_watches::list_changes;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
 use kctl_shared::spec::{Failure, KongFacts, KongState, LatePlane};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
@@ -542,8 +543,9 @@ fn a_held_group_writes_nothing() {
 }
 
 #[test]
-fn old_revisions_are_forgotten() {
+fn old_revisions_are_forgotten_if_no_change_refers_to_them() {
     let mut cluster = Cluster::new();
+    cluster.state.feature_level = Level::FIVE;
     for number in 1..=30 {
         cluster.set_revision(revision(number)).unwrap();
     }

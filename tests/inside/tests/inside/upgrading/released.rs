@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use kctl_core::state::ClusterState;
+use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_kong_adapter::adapter_state::AdapterState;
 use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network, dialer};
@@ -25,7 +25,8 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_raft::{Consensus, ConsensusConfig, Sled};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::AuditRequest;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::{AuditRequest, ChangeView};
 use kctl_storage::artifacts::{Artifacts, MemberKeys};
 use kctl_storage::backup::read::inspect;
 use kctl_storage::vault::Vault;
@@ -304,6 +305,59 @@ fn operations_history_and_audit_show_what_the_release_showed() {
         kctl_tests::daemon::Workstation::default()
             .kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
             .ok();
+    }
+}
+
+fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
+    let sources = ViewSources {
+        state,
+        fleet: &Default::default(),
+        report: &Default::default(),
+        now: state.clock,
+    };
+    sources.changes(&"default".parse().unwrap(), |_| true)
+}
+
+#[test]
+fn the_data_of_every_release_shows_the_same_changes_before_and_after_the_upgrade() {
+    for commit in RELEASES {
+        let released = ReleaseArchive::unpack(commit);
+        let mut state = inspect(&released.path("backup.tar")).unwrap().state;
+        let derived = list_changes(&state);
+        let removal = derived
+            .iter()
+            .find(|change| change.kind == "remove" && change.touches("gamma"))
+            .expect(commit);
+        assert_ne!(removal.author, "", "{commit}");
+
+        let at = LogStamp {
+            index: state.generation + 1,
+            offset: 0,
+            proposed_at: state.clock,
+        };
+        apply(
+            &mut state,
+            at,
+            Command::RaiseFeatureLevel { level: Level::SIX },
+        )
+        .unwrap();
+        let mut stored = list_changes(&state);
+        assert!(stored.iter().any(|change| change.undoable), "{commit}");
+        for change in &mut stored {
+            change.undoable = false;
+        }
+        assert_eq!(stored, derived, "{commit}");
+
+        for group in state.groups.values() {
+            for revision in group.history.values().flatten() {
+                let change = group.change_of_operation(&revision.operation);
+                assert!(change.is_some(), "{commit}: {revision:?}");
+            }
+            for revision in &group.configs.revisions {
+                let change = group.change_of_revision(revision.number);
+                assert!(change.is_some(), "{commit}: {revision:?}");
+            }
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use serde_json::json;
 use tonic::codegen::Body as _;
 
 use super::machines::grpc_url;
+use super::rest::Curl;
 use super::{Caller, EMPTY_MESSAGE, TIMEOUTS, create_token, dialer_as, send};
 
 /// Configures a plugin in the group `default`, with the secret `opensesame`.
@@ -126,6 +127,45 @@ fn start_with_secret() -> (Cluster, Daemon) {
         cluster.json(&["node", "list"]).get(1).cloned()
     });
     (cluster, agent)
+}
+
+#[test]
+fn changes_are_limited_to_the_group_of_a_token_and_show_no_secret() {
+    let (cluster, _agent) = start_with_secret();
+    let member = cluster.members().remove(0);
+    let connect = |role: &str, group: &str| {
+        let token = create_token(&cluster, &["--role", role, "--group", group]);
+        Curl::new(&cluster, &member, None).with_token(token)
+    };
+
+    let outsider = connect("operator", "test");
+    for method in ["List", "Get", "Start", "Undo"] {
+        let (_, answer) = outsider.post(
+            &format!("ChangeService/{method}"),
+            &json!({"group": "default"}),
+        );
+        assert_eq!(answer["code"], "GROUP_NOT_ALLOWED", "{method}: {answer}");
+    }
+    // A step cannot name another group than its change.
+    let removal = json!({"group": "default", "plugin": "absent", "target": {"all_nodes": true}});
+    let change = json!({"group": "test", "steps": [{"removals": [removal]}]});
+    let (_, answer) = outsider.post("ChangeService/Start", &change);
+    assert_contains(&answer.to_string(), "in group test");
+
+    let viewer = connect("viewer", "default");
+    let details = viewer
+        .call("ChangeService/Get", &json!({"id": 1}))
+        .to_string();
+    assert_contains(&details, "request-termination, global: created");
+    assert!(!details.contains("opensesame"), "{details}");
+    let (_, answer) = viewer.post("ChangeService/List", &json!({"intent": "guess"}));
+    assert_eq!(answer["code"], "ROLE_TOO_LOW");
+
+    connect("operator", "default").call("ChangeService/Undo", &json!({"id": 1}));
+    until("the undo", || {
+        let details = viewer.call("ChangeService/Get", &json!({"id": 1, "brief": true}));
+        (details["change"]["outcome"] == "undone").then_some(())
+    });
 }
 
 /// The headers and the body of the response to a gRPC request. A stream is read for half a second.

@@ -43,6 +43,13 @@ impl<'a> Curl<'a> {
         curl
     }
 
+    pub fn with_token(self, token: String) -> Self {
+        Self {
+            token: Some(token),
+            ..self
+        }
+    }
+
     fn command(&self, path: &str, args: &[&str]) -> Command {
         let mut curl = Command::new("curl");
         curl.args(["-qsSN", "--noproxy", "*", "--max-time", "120", "--cacert"])
@@ -74,7 +81,7 @@ impl<'a> Curl<'a> {
         self.request(path, &[])
     }
 
-    fn post(&self, method: &str, body: &Value) -> (u16, Value) {
+    pub fn post(&self, method: &str, body: &Value) -> (u16, Value) {
         let file = self.cluster.temp().join("body.json");
         std::fs::write(&file, body.to_string()).unwrap();
         self.request(
@@ -84,7 +91,7 @@ impl<'a> Curl<'a> {
     }
 
     /// The answer of a call that must succeed.
-    fn call(&self, method: &str, body: &Value) -> Value {
+    pub fn call(&self, method: &str, body: &Value) -> Value {
         let (status, answer) = self.post(method, body);
         assert_eq!(status, 200, "{method}: {answer}");
         answer

@@ -92,23 +92,21 @@ impl Artifacts {
     ) -> Result<BTreeSet<Digest>, Fault> {
         // Read the reservations before the catalogue. In the other order, an upload could commit
         // its release and end its reservation between the two reads, and both would miss it.
-        let reservations = self.sweeper.lock_reservations().clone();
-        for reservation in reservations.iter().filter_map(Weak::upgrade) {
-            digests = &digests - &reservation;
-        }
+        digests = &digests - &self.list_reserved();
         self.consensus.ensure_linearizable().await?;
         Ok(self.missing_from_catalogue(digests))
     }
 
-    /// Those of `digests` that this member's catalogue lacks.
     pub(super) fn list_reserved(&self) -> BTreeSet<Digest> {
         let mut digests = BTreeSet::new();
-        for reserved in self.lock_reservations().iter().filter_map(Weak::upgrade) {
+        let reservations = self.sweeper.lock_reservations();
+        for reserved in reservations.iter().filter_map(Weak::upgrade) {
             digests.extend(reserved.iter().copied());
         }
         digests
     }
 
+    /// Those of `digests` that this member's catalogue lacks.
     fn missing_from_catalogue(&self, mut digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
         self.consensus
             .with_state(|state| digests.retain(|digest| !state.releases.contains_key(digest)));

@@ -29,6 +29,8 @@ mod database;
 mod details;
 #[path = "core/ephemeral.rs"]
 mod ephemeral;
+#[path = "core/fixes.rs"]
+mod fixes;
 #[path = "core/maintenance.rs"]
 mod maintenance;
 #[path = "core/people.rs"]

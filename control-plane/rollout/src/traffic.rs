@@ -10,6 +10,8 @@
 //! - `judged_node`: a node with its findings
 //! - `reverts`: earlier changes that were rolled back or undone
 //! - `lua_errors`: which change an uncaught error belongs to
+//! - [`ongoing`]: which uncaught errors still occur
+//! - `onset`: when other harm began
 //!
 //! From findings to decisions. A *watch* is the time for which a change waits for traffic:
 //!
@@ -24,6 +26,8 @@ mod judged_node;
 pub mod later;
 pub mod lua_errors;
 pub mod node_traffic;
+pub mod ongoing;
+mod onset;
 pub mod release;
 pub(super) mod removal;
 mod reverts;
@@ -43,8 +47,7 @@ use kctl_shared::traffic::TrafficReport;
 use super::fleet::Fleet;
 use super::round::PlanningRound;
 
-/// Whether the node's release of `plugin` throws errors, or the node's clients suffer from a
-/// change.
+/// Whether `plugin` throws errors on the node, or the node's clients suffer from a change.
 pub fn is_harmed(
     state: &ClusterState,
     fleet: &Fleet,
@@ -52,16 +55,13 @@ pub fn is_harmed(
     plugin: &PluginName,
     now: Timestamp,
 ) -> bool {
-    if fleet
-        .status(node)
-        .is_some_and(|status| lua_errors::is_throwing(status, plugin))
-    {
+    if ongoing::is_throwing(state, fleet, node, plugin.as_str(), now) {
         return true;
     }
     // Growing memory is reported to the user, but does not count as harm to clients.
     later::find_harm(state, fleet, node, now)
         .iter()
-        .any(|harm| harm.code != Code::MEMORY_GROWS)
+        .any(|harm| harm.failure.code != Code::MEMORY_GROWS)
 }
 
 /// Whether requests arrive at the node.

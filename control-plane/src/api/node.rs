@@ -95,9 +95,13 @@ impl NodeService for Api {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let group = self.accept_as_leader(request).await?.group;
         let node_ids = self.publisher.view(|sources| sources.node_ids());
+        let mut fixes = kctl_views::Fixes::default();
         let nodes = node_ids
             .iter()
-            .map(|id| self.publisher.view(|sources| sources.node(id)))
+            .map(|id| {
+                self.publisher
+                    .view(|sources| sources.node_in_list(id, &mut fixes))
+            })
             .filter(|node| group.is_empty() || node.group == group);
         Ok(Response::new(v1::ListNodesResponse {
             nodes: nodes.collect(),

@@ -33,6 +33,8 @@ use kctl_shared::proto::v1;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 
+pub use errors::Fixes;
+
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]
 pub struct ViewSources<'a> {
@@ -74,9 +76,10 @@ impl ViewSources<'_> {
     fn nodes_with_indirect_conditions(&self) -> Vec<v1::NodeView> {
         let plugins_in_use = in_use::collect_by_database(self);
         let mut data_plane_conditions = data_planes::find_lost_planes(self);
+        let mut fixes = Fixes::default();
         let mut nodes = Vec::new();
         for id in &self.node_ids() {
-            let mut node = self.node(id);
+            let mut node = self.node_in_list(id, &mut fixes);
             if let Some(status) = self.fleet.status(id) {
                 node.conditions
                     .extend(in_use::find_missing(&plugins_in_use, status));

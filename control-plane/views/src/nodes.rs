@@ -12,7 +12,7 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, StepWord};
 
-use crate::{ViewSources, blind_spots, maintenance};
+use crate::{Fixes, ViewSources, blind_spots, maintenance};
 
 impl ViewSources<'_> {
     /// Registered nodes, and nodes whose agents are being rejected.
@@ -37,6 +37,11 @@ impl ViewSources<'_> {
     }
 
     pub fn node(&self, id: &NodeId) -> v1::NodeView {
+        self.node_in_list(id, &mut Fixes::default())
+    }
+
+    /// Like [`Self::node`]. All nodes of one list share `fixes`.
+    pub fn node_in_list(&self, id: &NodeId, fixes: &mut Fixes) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
         let group = self
             .state
@@ -82,7 +87,7 @@ impl ViewSources<'_> {
         }
 
         if let Some(report) = self.fleet.reports.get(id) {
-            self.add_report(id, report, liveness, &mut view);
+            self.add_report(id, report, liveness, fixes, &mut view);
         }
         view
     }
@@ -93,6 +98,7 @@ impl ViewSources<'_> {
         id: &NodeId,
         report: &AgentReport,
         liveness: Liveness,
+        fixes: &mut Fixes,
         view: &mut v1::NodeView,
     ) {
         let status = &report.status;
@@ -128,8 +134,8 @@ impl ViewSources<'_> {
             .collect();
         if let Some(node) = self.state.nodes.get(id) {
             // Errors of the running releases, and signs that clients are served worse (*harm*).
-            self.add_errors(id, &node.group, status, view);
-            self.add_harm(id, &node.group, view);
+            self.add_errors(id, &node.group, status, fixes, view);
+            self.add_harm(id, &node.group, fixes, view);
         }
     }
 

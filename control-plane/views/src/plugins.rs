@@ -3,6 +3,7 @@
 use kctl_core::state::model::{Plugin, Release, RockOrigin};
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
+use kctl_rollout::traffic::ongoing::is_throwing;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
@@ -51,6 +52,7 @@ impl ViewSources<'_> {
             stage: stage.into(),
             nodes_enabled: nodes_on_release,
             nodes_total: total,
+            throwing: self.count_nodes_throwing(&targets, name),
             upgrade,
             operation: operation
                 .map(|operation| operation.id.to_string())
@@ -104,6 +106,13 @@ impl ViewSources<'_> {
             releases.push(release_nodes(&operation.previous_version, previous));
         }
         releases
+    }
+
+    fn count_nodes_throwing(&self, nodes: &[&NodeId], plugin: &PluginName) -> u32 {
+        nodes
+            .iter()
+            .filter(|node| is_throwing(self.state, self.fleet, node, plugin.as_str(), self.now))
+            .count() as u32
     }
 
     fn count_nodes_running(

@@ -137,6 +137,7 @@ fn configure_generator() -> tonic_prost_build::Builder {
     // Older members' JSON lacks these.
     for field in [
         ".kctl.v1.NodeView.disks",
+        ".kctl.v1.PluginView.throwing",
         ".kctl.v1.ReleaseView.size",
         ".kctl.v1.RevisionView.pruned",
         ".kctl.v1.OperationView.change",

@@ -5,6 +5,7 @@
 //! consequences of other problems, and merges the nodes that share a problem into one entry. The
 //! plugins that kctl does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
+mod changes;
 mod disks;
 mod find;
 mod remedy;
@@ -15,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
-use crate::proto::v1::{AttentionView, NodeView, StatusView};
+use crate::proto::v1::{AttentionView, NodeView, StatusView, SuggestedUndo};
 use crate::word_enum;
 
 pub use find::{find_member_problems, find_problems};
@@ -73,6 +74,7 @@ impl AttentionItem {
             subject: self.subject.clone().unwrap_or_default(),
             message: self.message.clone(),
             fix: self.remedy.text_for(nodes.iter().copied()),
+            undo: self.remedy.undo.clone(),
             nodes: nodes.into_iter().map(str::to_owned).collect(),
         }
     }
@@ -93,11 +95,13 @@ impl AttentionView {
 }
 
 /// How to fix a problem.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remedy {
     pub text: String,
     /// The text is a command, and the names of the nodes must be appended.
     pub names_nodes: bool,
+    /// Set if the text is a `kctl undo`.
+    pub undo: Option<SuggestedUndo>,
 }
 
 impl Remedy {
@@ -125,6 +129,8 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     // Add the nodes on which kctl cannot see the statuses of responses. `find_problems` omits them,
     // because Kong itself works and so `kctl doctor` must not count them.
     items.extend(view.nodes.iter().filter_map(unseen::find_unseen_statuses));
+    // The same holds for a change that has stopped halfway.
+    items.extend(changes::find_incomplete(&view.changes));
 
     let mut problems = merge_across_nodes(without_consequences(&items));
     problems.sort_by_key(|problem| (problem.first_item.urgency(), Reverse(problem.nodes.len())));
@@ -145,7 +151,7 @@ fn merge_across_nodes(items: Vec<&AttentionItem>) -> Vec<MergedProblem<'_>> {
     let mut problems: Vec<MergedProblem<'_>> = Vec::new();
     let mut index_by_key = BTreeMap::new();
     for item in items {
-        let key = (&item.code, &item.subject, &item.message, &item.remedy);
+        let key = (&item.code, &item.subject, &item.message, &item.remedy.text);
         let index = *index_by_key.entry(key).or_insert_with(|| {
             problems.push(MergedProblem {
                 first_item: item,

@@ -95,10 +95,13 @@ impl<'a> Reach<'a> {
         !self.is_missing_somewhere() && self.unknown == 0
     }
 
-    /// The stage to show. It is `degraded` if a node is down, and `unknown` if only nodes that do
-    /// not report may lack the plugin. Otherwise it is the plugin's own stage, such as `Enabled`.
+    /// The stage to show. It is `throwing` if the plugin throws on a node, `degraded` if a node is
+    /// down, and `unknown` if only nodes that do not report may lack the plugin. Otherwise it is the
+    /// plugin's own stage, such as `Enabled`.
     pub fn stage(&self) -> &'a str {
-        if self.down > 0 {
+        if self.plugin.throwing > 0 {
+            "throwing"
+        } else if self.down > 0 {
             "degraded"
         } else if self.unknown > 0 && !self.is_missing_somewhere() {
             "unknown"

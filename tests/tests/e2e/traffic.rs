@@ -40,6 +40,14 @@ fn reload_counts(cluster: &Cluster) -> Vec<usize> {
         .collect()
 }
 
+/// The command that takes the newest change back.
+fn format_undo_of_newest(cluster: &Cluster) -> String {
+    format!(
+        "kctl undo {}",
+        cluster.json(&["status"])["changes"][0]["id"]
+    )
+}
+
 /// The entry of `kctl status` with this code.
 fn find_problem(cluster: &Cluster, code: &str) -> Option<Value> {
     let status = cluster.json(&["status"]);

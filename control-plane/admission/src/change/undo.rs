@@ -20,6 +20,7 @@ use kctl_core::state::operation::{Operation, OperationKind, RequestKey};
 use kctl_core::state::rejections::unknown_group;
 use kctl_core::state::target::Target;
 use kctl_rollout::traffic;
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_shared::change::{ChangeKind, ChangeStepKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -472,10 +473,17 @@ pub fn is_harm_seen(
     if matches!(part, Part::Configs(revision) if revision.harm().is_some()) {
         return true;
     }
+    let mut nodes: BTreeSet<_> = state.nodes_of(group).map(|(node, _)| node).collect();
+    if matches!(part, Part::Configs(_)) {
+        // Configurations also reach data planes in other groups.
+        let serving = NodeTraffic::of_serving_nodes(state, fleet, group);
+        nodes.extend(serving.iter().map(|traffic| traffic.node));
+    }
+    nodes.retain(|node| state.is_staying(node));
     PluginName::parse(plugin).is_ok_and(|plugin| {
-        state
-            .staying_nodes_of(group)
-            .any(|(node, _)| traffic::is_harmed(state, fleet, node, &plugin, now))
+        nodes
+            .iter()
+            .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
     })
 }
 

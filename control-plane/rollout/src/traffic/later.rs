@@ -5,6 +5,7 @@
 //! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 //! A `rehearsal_only` operation is a dry run, so it is no change.
 
+use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{Accepted, Phase};
 use kctl_shared::codes::Code;
@@ -13,12 +14,13 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{History, MemoryGrowth};
+use kctl_shared::timeline::{Counts, History, MemoryGrowth};
 
 use super::node_traffic::NodeTraffic;
-use super::verdict;
-use super::verdict::change::Change;
+use super::ongoing::{find_served_at, list_configuring_groups};
+use super::verdict::change::{Change, measure_baseline};
 use super::verdict::finding::Harm;
+use super::{onset, verdict};
 use crate::fleet::Fleet;
 
 /// For this long after a change, a node is compared with the time before it.
@@ -29,13 +31,20 @@ const MAX_RESPONSE_AGE_MS: u64 = 30_000;
 const MAX_CRASH_AGE_MS: u64 = 300_000;
 const MIB: u64 = 1 << 20;
 
+#[derive(Clone, Debug)]
+pub struct LaterHarm {
+    pub failure: Failure,
+    /// The harm had begun by this time.
+    pub began_at: Timestamp,
+}
+
 /// Finds what harms the node's clients now.
 pub fn find_harm(
     state: &ClusterState,
     fleet: &Fleet,
     node: &NodeId,
     now: Timestamp,
-) -> Vec<Failure> {
+) -> Vec<LaterHarm> {
     let Some(traffic) = NodeTraffic::of(fleet, node) else {
         return Vec::new();
     };
@@ -49,17 +58,31 @@ pub fn find_harm(
 
     // What came before the latest reload or rollback says nothing about the present.
     let last_reload = traffic.history.reloads().next();
-    let last_revert = find_last_revert(state, group_name, traffic.report.config_delay_ms);
+    let configuring_groups = list_configuring_groups(state, fleet, node);
+    let revisions: Vec<_> = configuring_groups
+        .iter()
+        .flat_map(|(_, group)| group.configs.revisions.iter().rev())
+        .collect();
+    let last_revert = find_last_revert(
+        state,
+        group_name,
+        &revisions,
+        traffic.report.config_delay_ms,
+    );
     let relevant_from = last_reload.max(last_revert).unwrap_or_default();
 
     let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
     if traffic.is_fresh(now) {
         if let Some(growth) = traffic.history.find_memory_growth() {
-            harms.push(Failure::new(Code::MEMORY_GROWS, describe_growth(growth)));
+            harms.push(LaterHarm {
+                failure: Failure::new(Code::MEMORY_GROWS, describe_growth(growth)),
+                began_at: now,
+            });
         }
         harms.extend(find_rises(
             state,
             group,
+            &revisions,
             traffic.history,
             relevant_from,
             now,
@@ -70,16 +93,17 @@ pub fn find_harm(
 
 /// Finds when the group's latest rollback or undo of configurations took effect on a node whose
 /// workers need `config_delay_ms` to get a configuration.
-pub fn find_last_revert(
+fn find_last_revert(
     state: &ClusterState,
     group: &GroupName,
+    revisions: &[&ConfigRevision],
     config_delay_ms: u64,
 ) -> Option<Timestamp> {
-    let newest_revision = state.groups.get(group)?.configs.newest();
-    let configs_undone_at = newest_revision
+    let configs_undone_at = revisions
+        .iter()
         .filter(|revision| revision.is_undo())
-        .and_then(|revision| revision.watch.as_ref()?.written_at)
-        .map(|written_at| written_at.plus_ms(config_delay_ms));
+        .filter_map(|revision| find_served_at(revision, config_delay_ms))
+        .max();
     // An operation that has finished without success was rolled back.
     let rolled_back_at = state
         .operations
@@ -104,9 +128,10 @@ fn find_crashes(
     traffic: &NodeTraffic<'_>,
     relevant_from: Timestamp,
     now: Timestamp,
-) -> Option<Failure> {
+) -> Option<LaterHarm> {
     let from = relevant_from.max(now.minus_ms(MAX_CRASH_AGE_MS));
-    let crashes = traffic.history.since(from).crashes;
+    let counts = traffic.history.since(from);
+    let crashes = counts.crashes;
     if crashes == 0 {
         return None;
     }
@@ -114,18 +139,22 @@ fn find_crashes(
     let how = &traffic.report.last_crash;
     let message =
         format!("{workers} of Kong crashed in the last minutes; the last one exited {how}");
-    Some(Failure::new(Code::WORKERS_CRASH, message))
+    Some(LaterHarm {
+        failure: Failure::new(Code::WORKERS_CRASH, message),
+        began_at: onset::find(traffic.history, Harm::Crashes, Counts::default(), counts),
+    })
 }
 
 /// Finds rises of 5xx and of latency that a change has clearly caused, at most one for each code.
 fn find_rises(
     state: &ClusterState,
     group: &Group,
+    revisions: &[&ConfigRevision],
     history: History<'_>,
     relevant_from: Timestamp,
     now: Timestamp,
-) -> Vec<Failure> {
-    let changes = list_recent_changes(group, history, now);
+) -> Vec<LaterHarm> {
+    let changes = list_recent_changes(revisions, history, now);
     let last_change = changes.iter().copied().max().unwrap_or_default();
     let from = relevant_from
         .max(last_change)
@@ -133,7 +162,7 @@ fn find_rises(
 
     // Compare the traffic since `from` with the traffic before each change, not only the last: the
     // traffic before the last change may already show the harm of an earlier one.
-    let mut rises: Vec<Failure> = Vec::new();
+    let mut rises: Vec<LaterHarm> = Vec::new();
     for at in changes {
         let change = Change {
             node: history,
@@ -150,9 +179,13 @@ fn find_rises(
                 Harm::Crashes | Harm::Throws | Harm::Rejections | Harm::Admissions => false,
             };
             let code = finding.harm.code();
-            let is_first_of_its_code = rises.iter().all(|rise| rise.code != code);
+            let is_first_of_its_code = rises.iter().all(|rise| rise.failure.code != code);
             if is_shown && finding.is_clear() && is_first_of_its_code {
-                rises.push(Failure::new(code, finding.figures));
+                let baseline = measure_baseline(history, at);
+                rises.push(LaterHarm {
+                    failure: Failure::new(code, finding.figures),
+                    began_at: onset::find(history, finding.harm, baseline, history.since(from)),
+                });
             }
         }
     }
@@ -160,15 +193,16 @@ fn find_rises(
 }
 
 /// Lists the times of recent reloads, then those of recent revisions, each newest first.
-fn list_recent_changes(group: &Group, history: History<'_>, now: Timestamp) -> Vec<Timestamp> {
+fn list_recent_changes(
+    revisions: &[&ConfigRevision],
+    history: History<'_>,
+    now: Timestamp,
+) -> Vec<Timestamp> {
     let reloads = history.reloads().take_while(|at| is_recent(*at, now));
-    let revisions = group
-        .configs
-        .revisions
+    let revisions = revisions
         .iter()
-        .rev()
         .map(|revision| revision.at)
-        .take_while(|at| is_recent(*at, now));
+        .filter(|at| is_recent(*at, now));
     reloads.chain(revisions).collect()
 }
 

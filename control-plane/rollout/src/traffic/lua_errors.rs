@@ -34,19 +34,6 @@ pub(super) fn has_plugin(error: &LuaError) -> bool {
     !error.plugin.is_empty()
 }
 
-/// Whether the release of `plugin` that the node has loaded has errors that have not ended.
-pub(super) fn is_throwing(status: &NodeStatus, plugin: &PluginName) -> bool {
-    let Some(loaded) = status
-        .plugins
-        .get(plugin)
-        .and_then(|plugin| plugin.loaded.as_ref())
-    else {
-        return false;
-    };
-    plugin_errors(status)
-        .any(|error| error.release == Some(loaded.digest) && error.ongoing.is_some())
-}
-
 /// Whether a running operation installs or removes the release that has the error. That operation
 /// answers for the error, so it is no side effect of another change.
 pub(super) fn has_own_operation(state: &ClusterState, group: &GroupName, error: &LuaError) -> bool {

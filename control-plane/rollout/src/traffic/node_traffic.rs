@@ -302,7 +302,7 @@ fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> V
 }
 
 /// The hybrid Kong cluster that the node belongs to, if any.
-fn hybrid_cluster<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
+pub(super) fn hybrid_cluster<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
     let cluster = fleet.status(node)?.kong.cluster.as_str();
     (!cluster.is_empty()).then_some(cluster)
 }

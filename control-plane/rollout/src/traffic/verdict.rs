@@ -40,6 +40,7 @@ use kctl_shared::timeline::History;
 use change::{Change, measure_baseline, measure_just_before};
 use finding::Finding;
 
+pub(super) use time::estimate::latency_ms;
 pub use time::estimate_latency_ms;
 
 /// Finds everything that is or may be worse since the change, gravest first.

@@ -18,7 +18,6 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
-use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
 
 use super::compare::ComparedRequest;
@@ -275,11 +274,7 @@ fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<
     };
     if level >= Level::FIVE {
         // A configuration that moves is a deletion and a creation, so both scopes are here.
-        watch.scopes = collect_scopes(changes.iter().map(|Change { names, .. }| RouteScope {
-            route: names.route.clone(),
-            service: names.service.clone(),
-            is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
-        }));
+        watch.scopes = collect_scopes(changes.iter().map(super::edits::routes_of));
     }
     Some(watch)
 }

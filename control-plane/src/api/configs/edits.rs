@@ -17,6 +17,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::routes::RouteScope;
 use prost::Message as _;
 use serde_json::Value;
 
@@ -163,10 +164,19 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
         };
         edits.first.push(Edit {
             scope: change.names.describe(),
+            routes: routes_of(change),
             what,
         });
     }
     by_plugin
+}
+
+pub(super) fn routes_of(Change { names, .. }: &Change) -> RouteScope {
+    RouteScope {
+        route: names.route.clone(),
+        service: names.service.clone(),
+        is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
+    }
 }
 
 /// Names only the outermost fields. Deeper parts of a path can be keys of a map, which are values.

@@ -1,197 +1,247 @@
-//! Suggests the command that takes back the change which probably caused a node's problem.
+//! Words the command that takes a suspect change back, and avoids those that would be refused.
 //!
-//! A group has two kinds of history. Each plugin has a [`Revision`] for every install, upgrade and
-//! removal. The plugin configurations of the whole group have a [`ConfigRevision`] for each change.
-//! In both, `undo_to` is set if the revision is itself an undo. A running operation is in neither
-//! history yet; one that is `rehearsal_only` is a dry run, and never the cause.
+//! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
+//! history. The state has no values, so any later edit of the same configuration counts as a
+//! conflict.
 
+use std::collections::BTreeSet;
+
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::{
+    Effect, Part, has_ended_harm, history_of, was_rescued_from,
+};
 use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::history::Revision;
-use kctl_core::state::model::Group;
-use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_core::state::ensure_not_pinned;
+use kctl_core::state::history::{Revision, find_undo_target};
+use kctl_core::state::model::Plugin;
+use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
-use kctl_rollout::traffic::later;
-use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::level::Level;
+use kctl_shared::name::PluginName;
+use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::LuaError;
 
-use crate::ViewSources;
+use super::fix::Fix;
+use super::incident::Incident;
+use super::suspect::{GroupChanges, find_edits};
 
-/// Milliseconds by which the time of an error may be off: agents sample their logs, and clocks
-/// differ.
-const CLOCK_MARGIN_MS: u64 = 3_000;
-
-/// A change that kctl made in a group.
-struct PastChange<'a> {
-    at: Timestamp,
-    kind: ChangeKind<'a>,
-}
-
-enum ChangeKind<'a> {
-    Plugin {
-        plugin: &'a PluginName,
-        history: &'a [Revision],
-    },
-    Configs,
-    /// An undo or a rollback, which kctl never suggests undoing.
-    Revert,
-}
-
-impl ViewSources<'_> {
-    /// The command that aborts the group's running operation, or else undoes its last change, if
-    /// that is recent and was not undone.
-    pub(super) fn suggest_undo_of_last_change(&self, name: &GroupName) -> Option<String> {
-        let group = self.state.groups.get(name)?;
-        let running = self
-            .state
-            .live_operations()
-            .find(|operation| operation.group == *name && !operation.policy.rehearsal_only);
-        if let Some(operation) = running {
-            return match operation.phase {
-                // The change is being undone already.
-                Phase::RollingBack => None,
-                _ => Some(format!("kctl operation abort {}", operation.id)),
-            };
+impl<'a> GroupChanges<'a> {
+    pub(super) fn suggest_undo(&self, suspect: &Effect<'_>, incident: &Incident<'_>) -> Fix {
+        let parts: Vec<_> = self
+            .effects
+            .iter()
+            .filter(|effect| effect.change.number == suspect.change.number)
+            .filter(|effect| effect.undone_by.is_none())
+            .collect();
+        let has_undo = self.state.feature_level >= Level::SIX;
+        if has_undo && let Some(plugins) = self.select_plugins(&parts, suspect, incident) {
+            return self.format_undo(suspect.change, plugins);
         }
+        let command = parts
+            .iter()
+            .filter(|effect| effect.plugin == suspect.plugin)
+            .find_map(|effect| match effect.part {
+                Part::Release(operation) => {
+                    let last = history_of(self.group, &operation.plugin).last()?;
+                    self.format_plugin_undo(&operation.plugin)
+                        .filter(|_| last.operation == operation.id)
+                }
+                // It would overwrite the later change that keeps `kctl undo` from working.
+                Part::Configs(_) if has_undo => None,
+                Part::Configs(revision) => self.format_config_undo(revision),
+            });
+        self.fall_back_to_history(command, incident.plugin.unwrap_or(suspect.plugin))
+    }
 
-        let last_change = self.find_last_change(name, group)?;
-        if self.now.since(last_change.at) >= later::AFTER_CHANGE_MS {
+    /// The fix if no kept change is suspect. The plugin's revisions may reach further back.
+    pub(super) fn suggest_undo_of_forgotten(&self, plugin: &str) -> Option<Fix> {
+        let name = PluginName::parse(plugin).ok()?;
+        let configs = &self.group.configs;
+        let release = history_of(self.group, &name).last();
+        let revision = configs
+            .revisions
+            .iter()
+            .filter(|revision| release.is_none_or(|release| release.at < revision.at))
+            .filter(|revision| {
+                let mut kept = self.changes.iter().flat_map(Change::revisions);
+                kept.all(|number| number != revision.number)
+            })
+            .rfind(|revision| configs.list_edited_plugins(revision).contains(plugin));
+        let command = match revision {
+            Some(revision) => self.format_config_undo(revision),
+            None => {
+                let operation = &release?.operation;
+                let is_kept = self
+                    .changes
+                    .iter()
+                    .flat_map(Change::operations)
+                    .any(|id| id == operation);
+                self.format_plugin_undo(&name).filter(|_| !is_kept)
+            }
+        };
+        Some(self.fall_back_to_history(command, plugin))
+    }
+
+    pub(super) fn suggest_look_at(&self, change: &Change) -> Fix {
+        SuggestedCommand::new("history")
+            .arg(change.number)
+            .group(self.name)
+            .into()
+    }
+
+    fn fall_back_to_history(&self, command: Option<SuggestedCommand>, plugin: &str) -> Fix {
+        command
+            .unwrap_or_else(|| SuggestedCommand::new("history").arg("--plugin").arg(plugin))
+            .group(self.name)
+            .into()
+    }
+
+    /// The values of `--plugin`, which are none for the whole change. `None` if no undo would pass.
+    fn select_plugins(
+        &self,
+        parts: &[&Effect<'_>],
+        suspect: &Effect<'_>,
+        incident: &Incident<'_>,
+    ) -> Option<Vec<String>> {
+        let blocked: BTreeSet<_> = parts
+            .iter()
+            .filter(|effect| !self.can_undo(effect))
+            .map(|effect| effect.plugin)
+            .collect();
+        if blocked.is_empty() {
+            return Some(Vec::new());
+        }
+        let plugins: BTreeSet<_> = parts
+            .iter()
+            .map(|effect| effect.plugin)
+            .filter(|plugin| {
+                *plugin == suspect.plugin || incident.plugin.is_none_or(|faulty| faulty == *plugin)
+            })
+            .filter(|plugin| !blocked.contains(plugin))
+            .collect();
+        (!plugins.is_empty()).then(|| plugins.into_iter().map(str::to_owned).collect())
+    }
+
+    fn can_undo(&self, effect: &Effect<'_>) -> bool {
+        let later = self.list_later_parts(effect);
+        match effect.part {
+            _ if effect.has_ended_harm(self.state, self.group) => false,
+            Part::Release(operation) => self.can_undo_operation(operation, &later),
+            Part::Configs(revision) => {
+                let has_former =
+                    revision.number == 1 || self.group.configs.revision_before(revision).is_some();
+                has_former
+                    && !later
+                        .iter()
+                        .any(|part| may_conflict(revision, *part, effect.plugin))
+            }
+        }
+    }
+
+    /// What later changes did to the same plugin, as far as it is in effect.
+    fn list_later_parts(&self, effect: &Effect<'_>) -> Vec<Part<'a>> {
+        self.effects
+            .iter()
+            .take_while(|later| later.part.began_at() > effect.part.began_at())
+            .filter(|later| {
+                later.plugin == effect.plugin && later.change.number != effect.change.number
+            })
+            .filter(|later| later.undone_by.is_none() && !self.cancels_another(later))
+            .map(|later| later.part)
+            .collect()
+    }
+
+    fn can_undo_operation(&self, operation: &Operation, later: &[Part<'_>]) -> bool {
+        if !operation.phase.has_ended() {
+            return true;
+        }
+        let plugin = &operation.plugin;
+        let installed = self.group.plugins.get(plugin).and_then(Plugin::installed);
+        let left = (operation.kind != OperationKind::Remove).then(|| operation.subject_release());
+        if installed != left || later.iter().any(|part| matches!(part, Part::Release(_))) {
+            return false;
+        }
+        if operation.former_release().is_none() {
+            return !operation.adopt && later.is_empty();
+        }
+        history_of(self.group, plugin)
+            .windows(2)
+            .any(|pair| pair[1].operation == operation.id && self.can_return_to(plugin, &pair[0]))
+    }
+
+    fn can_return_to(&self, plugin: &PluginName, revision: &Revision) -> bool {
+        self.state.releases.contains_key(&revision.release)
+            && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
+            && !was_rescued_from(self.state, self.group, plugin, revision.release)
+    }
+
+    fn format_undo(&self, change: &Change, plugins: Vec<String>) -> Fix {
+        let mut command = SuggestedCommand::new("undo").arg(change.number);
+        for plugin in &plugins {
+            command = command.arg("--plugin").arg(plugin);
+        }
+        Fix {
+            command: command.group(self.name).to_string(),
+            undo: Some(v1::SuggestedUndo {
+                group: self.name.to_string(),
+                id: change.number,
+                plugins,
+            }),
+        }
+    }
+
+    /// The command that takes back the plugin's last revision.
+    fn format_plugin_undo(&self, plugin: &PluginName) -> Option<SuggestedCommand> {
+        let history = history_of(self.group, plugin);
+        let last = history.last()?;
+        let operation = self.state.operations.get(&last.operation);
+        let former =
+            find_undo_target(history).filter(|former| last.is_removal() || !former.is_removal());
+        let subcommand = match former {
+            Some(former) if self.can_return_to(plugin, former) => "plugin undo",
+            // Clients relied on an adopted plugin before, so its removal is no way back.
+            None if operation.is_none_or(|operation| !operation.adopt) => "plugin remove",
+            _ => return None,
+        };
+        let command = SuggestedCommand::new(subcommand).arg(plugin);
+        Some(match &last.target {
+            Target::AllNodes => command.all_nodes(),
+            Target::Nodes(nodes) => nodes.iter().fold(command, SuggestedCommand::node),
+        })
+    }
+
+    /// The command that restores the configurations from before `revision`.
+    fn format_config_undo(&self, revision: &ConfigRevision) -> Option<SuggestedCommand> {
+        let configs = &self.group.configs;
+        if has_ended_harm(configs, revision) {
             return None;
         }
-        match last_change.kind {
-            ChangeKind::Plugin { plugin, history } => {
-                format_plugin_undo(plugin.as_str(), history, name)
-            }
-            ChangeKind::Configs => {
-                Some(SuggestedCommand::new("config undo").group(name).to_string())
-            }
-            ChangeKind::Revert => None,
+        let command = SuggestedCommand::new("config undo");
+        if configs.newest()?.number == revision.number {
+            return Some(command);
         }
-    }
-
-    fn find_last_change<'a>(&self, name: &GroupName, group: &'a Group) -> Option<PastChange<'a>> {
-        let mut changes = Vec::new();
-        for (plugin, history) in &group.history {
-            if let Some(last) = history.last() {
-                let kind = match last.undo_to {
-                    Some(_) => ChangeKind::Revert,
-                    None => ChangeKind::Plugin { plugin, history },
-                };
-                changes.push(PastChange { at: last.at, kind });
-            }
-        }
-        if let Some(last) = group.configs.newest() {
-            let kind = match last.undo_to {
-                Some(_) => ChangeKind::Revert,
-                None => ChangeKind::Configs,
-            };
-            changes.push(PastChange { at: last.at, kind });
-        }
-        // A rollback is a change too. Take its own time, without the delay until Kong's workers
-        // notice it.
-        let config_delay_ms = 0;
-        if let Some(at) = later::find_last_revert(self.state, name, config_delay_ms) {
-            let kind = ChangeKind::Revert;
-            changes.push(PastChange { at, kind });
-        }
-        changes.into_iter().max_by_key(|change| change.at)
-    }
-
-    /// Suggests a command against the likeliest cause of an error: a running operation on its
-    /// plugin, else a revision of configurations, else the plugin's last change. `managed_plugin`
-    /// is `None` for a plugin that kctl has not installed.
-    pub(super) fn suggest_fix(
-        &self,
-        name: &GroupName,
-        group: &Group,
-        managed_plugin: Option<&PluginName>,
-        error: &LuaError,
-        began_at: Timestamp,
-    ) -> Option<String> {
-        if let Some(operation) =
-            managed_plugin.and_then(|plugin| self.state.operation_on(name, plugin))
-            && !operation.policy.rehearsal_only
-        {
-            return Some(suggest_abort_or_wait(operation, error));
-        }
-
-        let history = managed_plugin
-            .and_then(|plugin| group.history.get(plugin))
-            .map_or(&[][..], Vec::as_slice);
-        match find_suspect_revision(group, history, error, began_at) {
-            Some(revision) => Some(suggest_config_undo(group, revision).group(name).to_string()),
-            None => format_plugin_undo(&error.plugin, history, name),
-        }
+        // `--to` takes all later revisions back too.
+        let plugins = configs.list_edited_plugins(revision);
+        let spares_other_plugins = configs
+            .revisions
+            .iter()
+            .filter(|later| later.number > revision.number)
+            .all(|later| configs.list_edited_plugins(later).is_subset(&plugins));
+        let former = configs.revision_before(revision)?;
+        spares_other_plugins.then(|| command.arg("--to").arg(former.number))
     }
 }
 
-/// Suggests aborting a running operation if it installs the faulty release, and else watching it.
-fn suggest_abort_or_wait(operation: &Operation, error: &LuaError) -> String {
-    let is_installing =
-        operation.kind != OperationKind::Remove && operation.phase != Phase::RollingBack;
-    if is_installing && Some(operation.release) == error.release {
-        format!("kctl operation abort {}", operation.id)
-    } else {
-        format!("kctl operation status -w {}", operation.id)
-    }
-}
-
-/// Finds the revision of configurations that probably caused the error. That is the last one before
-/// the error, if it configures the plugin and is newer than the plugin's own last change.
-fn find_suspect_revision<'a>(
-    group: &'a Group,
-    plugin_history: &[Revision],
-    error: &LuaError,
-    began_at: Timestamp,
-) -> Option<&'a ConfigRevision> {
-    let revision = group
-        .configs
-        .revisions
-        .iter()
-        .rfind(|revision| revision.at <= began_at.plus_ms(CLOCK_MARGIN_MS))?;
-    if !revision.plugins.contains(&error.plugin) {
-        return None;
-    }
-    match plugin_history.last() {
-        Some(plugin_change) if plugin_change.at >= revision.at => None,
-        _ => Some(revision),
-    }
-}
-
-/// The command that takes `revision` back, or that shows the history if no undo fits.
-fn suggest_config_undo(group: &Group, revision: &ConfigRevision) -> SuggestedCommand {
-    if revision.undo_to.is_some() {
-        // Undoing an undo would restore what was taken back.
-        return SuggestedCommand::new("config history");
-    }
-    if Some(revision) == group.configs.newest() {
-        return SuggestedCommand::new("config undo");
-    }
-    if revision.number == 1 {
-        // There is no earlier revision that `--to` could name.
-        return SuggestedCommand::new("config history");
-    }
-    SuggestedCommand::new("config undo")
-        .arg("--to")
-        .arg(revision.number - 1)
-}
-
-/// The command that takes back the last change of a plugin.
-fn format_plugin_undo(plugin: &str, history: &[Revision], group: &GroupName) -> Option<String> {
-    let (last, earlier) = history.split_last()?;
-    let was_installed_before = earlier.last().is_some_and(|former| !former.is_removal());
-    let subcommand = if last.is_removal() || was_installed_before {
-        "plugin undo"
-    } else {
-        // A first install, or one after a removal, has no release to return to.
-        "plugin remove"
+/// Whether `revision` and `later` may have edited the same configuration of the plugin.
+fn may_conflict(revision: &ConfigRevision, later: Part<'_>, plugin: &str) -> bool {
+    let Part::Configs(later) = later else {
+        return false;
     };
-
-    let command = SuggestedCommand::new(subcommand).arg(plugin);
-    let command = match &last.target {
-        Target::AllNodes => command.all_nodes(),
-        Target::Nodes(nodes) => nodes.iter().fold(command, SuggestedCommand::node),
-    };
-    Some(command.group(group).to_string())
+    match (find_edits(revision, plugin), find_edits(later, plugin)) {
+        (Some(own), Some(later)) if own.more + later.more == 0 => own
+            .first
+            .iter()
+            .any(|edit| later.first.iter().any(|other| other.scope == edit.scope)),
+        _ => true,
+    }
 }

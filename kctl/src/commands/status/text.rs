@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::{self, MAX_NAMED, UnmanagedPlugin, join_names};
+use kctl_shared::change::ChangeStepState;
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{AttentionView, NodeView, OperationView, StatusView};
+use kctl_shared::proto::v1::{AttentionView, ChangeView, NodeView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
-use kctl_shared::suggestion::find_commands;
+use kctl_shared::suggestion::{SuggestedCommand, find_commands};
 use kctl_shared::word::{Tone, mark};
 
 use crate::commands::cluster::status::member_table;
@@ -34,10 +35,31 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     }
     out.push_str(&describe_starts_without_members(&view.nodes));
     out.push_str(&describe_unmanaged_plugins(view));
+    out.extend(view.changes.iter().filter_map(describe_steps_left));
     out + &describe_operations(printer, view)
 }
 
-/// Lists a few plugins. Many get counts, and rows only if they change or do not run everywhere.
+/// Says what a running change has yet to start, which no operation shows.
+fn describe_steps_left(change: &ChangeView) -> Option<String> {
+    let tasks: Vec<_> = change
+        .steps
+        .iter()
+        .filter(|step| step.state == ChangeStepState::Pending)
+        .flat_map(|step| &step.what)
+        .collect();
+    if tasks.is_empty() {
+        return None;
+    }
+    let ChangeView {
+        id, kind, group, ..
+    } = change;
+    let steps = plural::count(tasks.len(), "step");
+    let command = SuggestedCommand::new("history").arg(id).group(group);
+    let heading = format!("\nchange {id} ({kind}) is running, with {steps} left: {command}\n");
+    Some(heading + &prefix_lines("  · ", tasks))
+}
+
+/// Lists a few plugins. Many get counts, and rows only if they change, throw or lack a node.
 fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
     let wide = false;
     let limit = printer.limit();
@@ -51,7 +73,11 @@ fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
     let mut out = format!("{}: {stages}\n", plural::count(all.len(), "plugin"));
     let exceptions: Vec<_> = all
         .iter()
-        .filter(|reach| !reach.is_running_everywhere() || !reach.plugin.operation.is_empty())
+        .filter(|reach| {
+            reach.plugin.throwing > 0
+                || !reach.is_running_everywhere()
+                || !reach.plugin.operation.is_empty()
+        })
         .map(|reach| reach.plugin.clone())
         .collect();
     if !exceptions.is_empty() {

@@ -23,7 +23,7 @@ impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
         Self {
             text: text.into(),
-            names_nodes: false,
+            ..Self::default()
         }
     }
 }
@@ -32,7 +32,7 @@ impl From<String> for Remedy {
     fn from(text: String) -> Self {
         Self {
             text,
-            names_nodes: false,
+            ..Self::default()
         }
     }
 }
@@ -42,6 +42,7 @@ fn followed_by_nodes(text: &str) -> Remedy {
     Remedy {
         text: text.into(),
         names_nodes: true,
+        undo: None,
     }
 }
 

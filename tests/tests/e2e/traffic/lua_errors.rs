@@ -14,7 +14,7 @@ use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
-use super::{find_problem, install, reload_counts, start_clients};
+use super::{find_problem, format_undo_of_newest, install, reload_counts, start_clients};
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 /// The error that [`THROWS`] causes.
@@ -181,8 +181,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
         assert!(doctor.stdout.contains(LUA_ERROR), "{doctor:?}");
         assert!(!doctor.stdout.contains("healthy"), "{doctor:?}");
 
-        let mut args: Vec<_> = expected.strip_prefix("kctl ").unwrap().split(' ').collect();
-        args.push("-y");
+        let args: Vec<_> = expected.strip_prefix("kctl ").unwrap().split(' ').collect();
         cluster.kctl(&args).ok();
         until("the errors to end", || {
             throwing_problem(&cluster).is_none().then_some(())
@@ -195,10 +194,10 @@ fn later_errors_show_with_the_command_that_ends_them() {
     fs::rename(&log, log.with_extension("1")).unwrap();
     fs::write(&log, "").unwrap();
     set("header=x-bad");
-    run_fix("kctl config undo");
+    run_fix(&format_undo_of_newest(&cluster));
 
     install(&cluster, "2.0.0", THROWS, &["--no-traffic-check"]).ok();
-    run_fix("kctl plugin undo moody --all-nodes");
+    run_fix(&format_undo_of_newest(&cluster));
     // The undo of a harmful release starts on all nodes at once.
     let undo = cluster.newest_operation();
     let starts: Vec<_> = undo["steps"][FIRST_WAVE_STEP]["nodes"]

@@ -250,7 +250,7 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
         fs::write(cluster.temp().join(marker), "").unwrap();
         assert_eq!(
             until(code, || find_problem(cluster, code))["fix"],
-            "kctl plugin undo moody --all-nodes"
+            super::format_undo_of_newest(cluster)
         );
         fs::remove_file(cluster.temp().join(marker)).unwrap();
     }

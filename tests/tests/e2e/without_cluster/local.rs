@@ -354,8 +354,10 @@ fn status_shows_errors_from_before_the_command() {
     proxy_header(&local_kong.node, "/r", "x-tried");
     let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("PLUGIN_THROWS"), "{status}");
+    assert!(status.contains("✖ throwing"), "{status}");
+    let fix = status.lines().find(|line| line.contains("fix: kctl undo "));
     assert!(
-        status.contains("kctl plugin undo moody --local"),
+        fix.is_some_and(|line| line.contains(" --local")),
         "{status}"
     );
 }

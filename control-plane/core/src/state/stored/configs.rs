@@ -103,6 +103,7 @@ pub struct PluginEdits {
 pub struct Edit {
     /// Such as "service shop" or "global".
     pub scope: String,
+    pub routes: RouteScope,
     /// "created", "deleted", or the names of the updated fields.
     pub what: String,
 }

@@ -15,7 +15,7 @@
 
 mod baseline;
 mod chance;
-mod estimate;
+pub(super) mod estimate;
 mod peers;
 mod windows;
 

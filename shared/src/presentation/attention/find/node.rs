@@ -101,11 +101,11 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
             let remedy = remedy::for_condition(plugins, node, &code, &facts);
             items.push(condition_item(code, &condition.message, remedy));
         } else {
-            items.push(condition_item(
-                code,
-                &facts.symptom,
-                facts.undo_command.into(),
-            ));
+            let remedy = Remedy {
+                undo: facts.undo,
+                ..Remedy::from(facts.undo_command)
+            };
+            items.push(condition_item(code, &facts.symptom, remedy));
         }
     }
     items
@@ -184,9 +184,12 @@ fn plugin_error_item(error: &PluginErrorView) -> AttentionItem {
     };
     let message = format!("{} {symptom}: {}", release.trim_end(), error.message);
     let remedy = if error.fix.is_empty() {
-        code_of(error).todo().to_owned()
+        Remedy::from(code_of(error).todo())
     } else {
-        error.fix.clone()
+        Remedy {
+            undo: error.undo.clone(),
+            ..Remedy::from(error.fix.as_str())
+        }
     };
     let item = AttentionItem::new(Severity::Error, code_of(error), message, remedy);
     item.with_subject(&error.plugin)

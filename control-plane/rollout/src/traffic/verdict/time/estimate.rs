@@ -45,7 +45,7 @@ pub(super) fn is_measured(counts: Counts) -> bool {
     counts.readings + counts.waited_ms > 0
 }
 
-pub(super) fn latency_ms(counts: Counts, long_lived_connections: f64) -> f64 {
+pub(in crate::traffic) fn latency_ms(counts: Counts, long_lived_connections: f64) -> f64 {
     service_time_ms(counts, long_lived_connections) + worker_wait_ms(counts)
 }
 

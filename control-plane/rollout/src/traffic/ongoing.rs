@@ -1,0 +1,175 @@
+//! Decides which errors of plugins still occur on a node.
+//!
+//! An agent reports a *series* of errors for a minute after the last one. The leader ends the series
+//! sooner if a change explains the silence.
+
+use kctl_core::state::configs::{ConfigRevision, Configs};
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::spec::{NodeStatus, ReleaseRef};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::LuaError;
+
+use super::lua_errors::plugin_errors;
+use super::node_traffic::{NodeTraffic, hybrid_cluster};
+use super::reverts;
+use crate::fleet::Fleet;
+
+/// An agent reports an ongoing error more often than this, so a longer silence shows its end.
+const REPORT_INTERVAL_MS: u64 = 8_000;
+/// New workers that have not had an error for this long count as free of it.
+const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;
+
+/// A series of one error. Its times are on the leader's clock, if the agent reports a timeline.
+#[derive(Clone, Copy, Debug)]
+pub struct Series<'a> {
+    pub node: &'a NodeId,
+    pub error: &'a LuaError,
+    pub first_at: Timestamp,
+    pub latest_at: Timestamp,
+    /// How long the node's workers need to get a configuration.
+    pub config_delay_ms: u64,
+}
+
+/// The errors of the code that the node runs now, each with its release if kctl manages the plugin.
+pub fn list_errors_of_loaded_code(
+    status: &NodeStatus,
+) -> impl Iterator<Item = (&LuaError, Option<&ReleaseRef>)> {
+    plugin_errors(status).filter_map(|error| {
+        let loaded = status
+            .plugins
+            .iter()
+            .find(|(name, _)| name.as_str() == error.plugin)
+            .and_then(|(_, plugin)| plugin.loaded.as_ref());
+        (loaded.map(|release| release.digest) == error.release).then_some((error, loaded))
+    })
+}
+
+/// Lists the errors that still occur on the node.
+pub fn list<'a>(
+    state: &ClusterState,
+    fleet: &'a Fleet,
+    node: &'a NodeId,
+    now: Timestamp,
+) -> Vec<Series<'a>> {
+    fleet
+        .status(node)
+        .into_iter()
+        .flat_map(list_errors_of_loaded_code)
+        .filter_map(|(error, _)| Series::of(fleet, node, error))
+        .filter(|series| !series.has_ended(state, fleet, now))
+        .collect()
+}
+
+/// Whether the plugin throws on the node. It may be one that comes with Kong.
+pub fn is_throwing(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    plugin: &str,
+    now: Timestamp,
+) -> bool {
+    fleet
+        .status(node)
+        .into_iter()
+        .flat_map(list_errors_of_loaded_code)
+        .filter(|(error, _)| error.plugin == plugin)
+        .filter_map(|(error, _)| Series::of(fleet, node, error))
+        .any(|series| !series.has_ended(state, fleet, now))
+}
+
+/// The groups whose configurations the node serves: its own, and that of its Kong control plane.
+pub fn list_configuring_groups<'a>(
+    state: &'a ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+) -> Vec<(&'a GroupName, &'a Group)> {
+    let own_group = state.nodes.get(node).map(|record| &record.group);
+    let cluster = hybrid_cluster(fleet, node);
+    let mut groups = Vec::new();
+    for (name, group) in &state.groups {
+        let applier = group.configs.applier.as_ref();
+        let configured_cluster = applier.and_then(|(applier, _)| hybrid_cluster(fleet, applier));
+        if Some(name) == own_group || (cluster.is_some() && configured_cluster == cluster) {
+            groups.push((name, group));
+        }
+    }
+    groups
+}
+
+/// From when all requests meet the revision, if that is known.
+pub fn find_served_at(revision: &ConfigRevision, config_delay_ms: u64) -> Option<Timestamp> {
+    let written_at = revision.watch.as_ref()?.written_at?;
+    Some(written_at.plus_ms(config_delay_ms))
+}
+
+impl<'a> Series<'a> {
+    fn of(fleet: &Fleet, node: &'a NodeId, error: &'a LuaError) -> Option<Self> {
+        let (first_at, latest_at) = error.ongoing?;
+        let traffic = NodeTraffic::of(fleet, node);
+        let convert = |at| traffic.map_or(at, |traffic| traffic.uncapped_leader_time(at));
+        Some(Self {
+            node,
+            error,
+            first_at: convert(first_at),
+            latest_at: convert(latest_at),
+            config_delay_ms: traffic.map_or(0, |traffic| traffic.report.config_delay_ms),
+        })
+    }
+
+    fn has_ended(&self, state: &ClusterState, fleet: &Fleet, now: Timestamp) -> bool {
+        let groups = list_configuring_groups(state, fleet, self.node);
+        let is_ended_by_revision = groups.iter().any(|(_, group)| {
+            let mut revisions = group.configs.revisions.iter();
+            revisions.any(|revision| self.is_ended_by(&group.configs, revision, now))
+        });
+        is_ended_by_revision || self.is_ended_by_reload(fleet, now) || self.is_rolled_back(state)
+    }
+
+    fn is_ended_by(&self, configs: &Configs, revision: &ConfigRevision, now: Timestamp) -> bool {
+        let served_at = find_served_at(revision, self.config_delay_ms);
+        if revision.applied.is_none() || served_at.unwrap_or(revision.at) < self.first_at {
+            return false;
+        }
+        let edits_plugin = configs
+            .list_edited_plugins(revision)
+            .contains(self.error.plugin.as_str());
+        let follows_cause = configs
+            .revision_before(revision)
+            .is_some_and(|former| former.harm().is_some() && former.at <= self.first_at);
+        let is_related = edits_plugin || follows_cause;
+        let is_quiet_since_served = served_at.is_some_and(|at| self.latest_at <= at && at <= now);
+        if is_related && revision.is_undo() && is_quiet_since_served {
+            return true;
+        }
+
+        // Another plugin's configuration explains the silence only if errors came right up to it.
+        let has_interrupted_series =
+            self.first_at < self.latest_at && revision.at <= self.latest_at;
+        let has_stayed_quiet = now.since(self.latest_at.max(revision.at)) > REPORT_INTERVAL_MS;
+        self.first_at < revision.at && has_stayed_quiet && (is_related || has_interrupted_series)
+    }
+
+    fn is_ended_by_reload(&self, fleet: &Fleet, now: Timestamp) -> bool {
+        let Some(traffic) = NodeTraffic::of(fleet, self.node) else {
+            return false;
+        };
+        // The next report of a busy node may have the error again.
+        let known_until = if traffic.report.busy && traffic.is_fresh(now) {
+            traffic.history.until
+        } else {
+            now
+        };
+        let last_reload = traffic.history.reloads().next();
+        last_reload.is_some_and(|at| {
+            self.latest_at <= at && at.plus_ms(CLEAN_AFTER_RELOAD_MS) <= known_until
+        })
+    }
+
+    /// Whether the errors came and went with an operation that was rolled back.
+    fn is_rolled_back(&self, state: &ClusterState) -> bool {
+        reverts::list_operations(state, self.node).any(|operation| {
+            operation.created_at <= self.first_at && Some(self.latest_at) <= operation.finished_at
+        })
+    }
+}

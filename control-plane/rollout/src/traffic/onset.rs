@@ -1,0 +1,59 @@
+//! Finds in a node's timeline by when a harm had begun.
+//!
+//! The answer is the end of the first harmed slice, so it is never earlier than the cause. Old
+//! slices are long, which makes it late by up to a third of its age.
+
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, History};
+
+use super::verdict::finding::Harm;
+use super::verdict::latency_ms;
+
+/// A healthy stretch is no chance if the harm would have shown this often in it.
+const MISSING_SIGNS: f64 = 5.0;
+/// A slice is harmed if it shows this part of the rise. The first one is harmed only in part.
+const PART_OF_RISE: f64 = 0.25;
+
+/// Walks back to the last healthy stretch. `baseline` is traffic without the harm, and `harmed` is
+/// traffic with it.
+pub(super) fn find(
+    history: History<'_>,
+    harm: Harm,
+    baseline: Counts,
+    harmed: Counts,
+) -> Timestamp {
+    let usual = measure(harm, baseline);
+    let rise = measure(harm, harmed) - usual;
+    let mut onset = None;
+    let mut healthy = Counts::default();
+    for (span, slice) in history.spans() {
+        let is_idle = slice.counts.requests + slice.counts.answers() + slice.counts.crashes == 0;
+        if !is_idle && measure(harm, slice.counts) > usual + PART_OF_RISE * rise {
+            onset = Some(span.end);
+            healthy = Counts::default();
+            continue;
+        }
+        healthy += slice.counts;
+        if onset.is_some() && count_expected_signs(harm, rise, healthy) >= MISSING_SIGNS {
+            break;
+        }
+    }
+    onset.unwrap_or(history.until)
+}
+
+fn measure(harm: Harm, counts: Counts) -> f64 {
+    match harm {
+        Harm::Crashes => counts.crashes as f64 / counts.ms.max(1) as f64,
+        Harm::Slowness => latency_ms(counts, 0.0),
+        _ => counts.server_errors as f64 / counts.answers().max(1) as f64,
+    }
+}
+
+/// How many crashes, slow requests or 5xx the `rise` would have added to `counts`.
+fn count_expected_signs(harm: Harm, rise: f64, counts: Counts) -> f64 {
+    match harm {
+        Harm::Crashes => rise * counts.ms as f64,
+        Harm::Slowness => counts.requests as f64,
+        _ => rise * counts.answers() as f64,
+    }
+}

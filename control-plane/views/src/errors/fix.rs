@@ -1,0 +1,143 @@
+//! Chooses the fix for a problem, once for all nodes of a group.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::changes;
+use kctl_core::state::changes::effects::{self, Part};
+use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
+use kctl_rollout::traffic::ongoing::list_configuring_groups;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::proto::v1;
+use kctl_shared::spec::Purpose;
+use kctl_shared::suggestion::SuggestedCommand;
+
+use super::incident::{Incident, Problem};
+use super::suspect::{self, GroupChanges, Suspect};
+use crate::ViewSources;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Fix {
+    pub command: String,
+    /// Set if the command is a `kctl undo`.
+    pub undo: Option<v1::SuggestedUndo>,
+}
+
+impl From<SuggestedCommand> for Fix {
+    fn from(command: SuggestedCommand) -> Self {
+        Self {
+            command: command.to_string(),
+            undo: None,
+        }
+    }
+}
+
+/// The fixes that the views of several nodes share. Choosing one reads the reports of a whole group.
+#[derive(Debug, Default)]
+pub struct Fixes(BTreeMap<(GroupName, Problem), Option<Fix>>);
+
+impl Fixes {
+    pub(super) fn find(
+        &mut self,
+        sources: ViewSources<'_>,
+        group: &GroupName,
+        problem: Problem,
+    ) -> Option<Fix> {
+        self.0
+            .entry((group.clone(), problem))
+            .or_insert_with_key(|(_, problem)| choose(sources, group, problem))
+            .clone()
+    }
+}
+
+fn choose<'a>(sources: ViewSources<'a>, group: &'a GroupName, problem: &Problem) -> Option<Fix> {
+    let state = sources.state;
+    let incident = sources.find_incident(group, problem)?;
+    let groups: Vec<_> = list_configuring_groups(state, sources.fleet, incident.node)
+        .into_iter()
+        .map(|(name, group)| (name, group, changes::list(state, name)))
+        .collect();
+    let histories: Vec<_> = groups
+        .iter()
+        .map(|(name, group, changes)| GroupChanges {
+            state,
+            name,
+            group,
+            changes,
+            effects: effects::list(state, group, changes),
+        })
+        .collect();
+    choose_from(&histories, group, &incident)
+}
+
+fn choose_from(
+    histories: &[GroupChanges<'_>],
+    group: &GroupName,
+    incident: &Incident<'_>,
+) -> Option<Fix> {
+    let own = histories.iter().find(|history| history.name == group)?;
+    if let Some(operation) = incident
+        .plugin
+        .and_then(|plugin| own.find_operation_on(plugin))
+    {
+        let installs_faulty_release = operation.kind != OperationKind::Remove
+            && incident.releases.contains(&operation.release);
+        return Some(if installs_faulty_release {
+            abort(operation)
+        } else {
+            follow(operation)
+        });
+    }
+    for history in histories {
+        if let Some(change) = history.find_rollback(incident) {
+            return Some(history.suggest_look_at(change));
+        }
+    }
+    if let Some(suspect) = suspect::find(histories, group, incident) {
+        return choose_against(suspect, incident);
+    }
+    own.suggest_undo_of_forgotten(incident.plugin?)
+}
+
+fn choose_against(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> {
+    let Suspect { history, effect } = suspect;
+    // Only their closeness in time links a change with harm that names no plugin.
+    if incident.plugin.is_none() && suspect.lead_ms(incident) >= AFTER_CHANGE_MS {
+        return None;
+    }
+    if let Some(undo) = suspect.find_pending_undo(incident) {
+        return Some(history.suggest_look_at(undo));
+    }
+    Some(
+        match (effect.part, history.find_operation_on(effect.plugin)) {
+            (Part::Release(own), Some(running)) if own.id == running.id => abort(running),
+            (Part::Release(_), Some(running)) => follow(running),
+            _ => history.suggest_undo(&effect, incident),
+        },
+    )
+}
+
+/// Aborts the operation, unless it is already taking harm back.
+fn abort(operation: &Operation) -> Fix {
+    if operation.phase == Phase::RollingBack || operation.policy.purpose == Purpose::Rescue {
+        return follow(operation);
+    }
+    SuggestedCommand::new("operation abort")
+        .arg(&operation.id)
+        .into()
+}
+
+fn follow(operation: &Operation) -> Fix {
+    SuggestedCommand::new("operation status")
+        .arg("-w")
+        .arg(&operation.id)
+        .into()
+}
+
+impl GroupChanges<'_> {
+    /// The running operation that changes the plugin.
+    pub(super) fn find_operation_on(&self, plugin: &str) -> Option<&Operation> {
+        let record = self.group.plugins.get(&PluginName::parse(plugin).ok()?)?;
+        self.state.running_change(record)
+    }
+}

@@ -1,0 +1,121 @@
+//! Merges what the nodes of a group report about one problem, so that all get the same fix.
+
+use std::collections::BTreeSet;
+
+use kctl_rollout::traffic::later;
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
+use kctl_rollout::traffic::ongoing::{self, Series};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+
+use crate::ViewSources;
+
+/// A series of errors that follows another within this time continues it.
+const RECURRENCE_MS: u64 = 60_000;
+/// Uncaught errors and 5xx are compared over this time.
+const COMPARED_MS: u64 = 10_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Problem {
+    /// The plugin with this name throws, or its server exits.
+    Errors(String),
+    /// Harm that names no plugin.
+    Harm(Code),
+}
+
+/// A problem in a whole group.
+pub(super) struct Incident<'a> {
+    /// The node on which it began.
+    pub node: &'a NodeId,
+    pub plugin: Option<&'a str>,
+    /// The releases of `plugin` that have errors.
+    pub releases: BTreeSet<Digest>,
+    pub began_at: Timestamp,
+    pub latest_at: Timestamp,
+    /// It comes and goes, so it is older than `began_at`.
+    pub is_recurring: bool,
+    /// How long workers need to get a configuration.
+    pub config_delay_ms: u64,
+}
+
+impl<'a> ViewSources<'a> {
+    pub(super) fn find_incident(
+        &self,
+        group: &'a GroupName,
+        problem: &Problem,
+    ) -> Option<Incident<'a>> {
+        let errors: Vec<_> = self
+            .state
+            .nodes_of(group)
+            .flat_map(|(node, _)| ongoing::list(self.state, self.fleet, node, self.now))
+            .collect();
+        let plugin = match problem {
+            Problem::Errors(plugin) => plugin.as_str(),
+            Problem::Harm(code) => match self.find_plugin_behind(code, &errors) {
+                Some(plugin) => plugin,
+                None => return self.merge_harm(group, code),
+            },
+        };
+        self.merge_errors(errors, plugin)
+    }
+
+    /// The plugin whose errors account for a rise of 5xx.
+    fn find_plugin_behind(&self, code: &Code, errors: &[Series<'a>]) -> Option<&'a str> {
+        if *code != Code::ERRORS_ROSE {
+            return None;
+        }
+        let error = errors.iter().max_by_key(|series| series.error.count)?.error;
+        let counts: Counts = errors
+            .iter()
+            .filter_map(|series| NodeTraffic::of(self.fleet, series.node))
+            .map(|traffic| traffic.history.last(COMPARED_MS))
+            .sum();
+        let explains_most = counts.lua_errors >= counts.server_errors.div_ceil(2);
+        (error.is_exit || explains_most).then_some(error.plugin.as_str())
+    }
+
+    fn merge_errors(&self, mut errors: Vec<Series<'a>>, plugin: &str) -> Option<Incident<'a>> {
+        errors.retain(|series| series.error.plugin == plugin);
+        // The last report of a lost node may be about an earlier incident.
+        let first = errors.iter().min_by_key(|series| {
+            let is_stale = !self.fleet.is_kong_running(series.node, self.now);
+            (is_stale, series.first_at)
+        })?;
+        let error = first.error;
+        let gap = error.earlier.zip(error.ongoing);
+        Some(Incident {
+            node: first.node,
+            plugin: Some(error.plugin.as_str()),
+            releases: errors
+                .iter()
+                .filter_map(|series| series.error.release)
+                .collect(),
+            began_at: first.first_at,
+            latest_at: errors.iter().map(|series| series.latest_at).max()?,
+            is_recurring: gap.is_some_and(|(end, (start, _))| start.since(end) < RECURRENCE_MS),
+            config_delay_ms: first.config_delay_ms,
+        })
+    }
+
+    fn merge_harm(&self, group: &'a GroupName, code: &Code) -> Option<Incident<'a>> {
+        let onsets = self.state.nodes_of(group).filter_map(|(node, _)| {
+            let harms = later::find_harm(self.state, self.fleet, node, self.now);
+            let harm = harms.iter().find(|harm| harm.failure.code == *code)?;
+            Some((harm.began_at, node))
+        });
+        let (began_at, node) = onsets.min()?;
+        let traffic = NodeTraffic::of(self.fleet, node)?;
+        Some(Incident {
+            node,
+            plugin: None,
+            releases: BTreeSet::new(),
+            began_at,
+            latest_at: traffic.history.until,
+            is_recurring: false,
+            config_delay_ms: traffic.report.config_delay_ms,
+        })
+    }
+}

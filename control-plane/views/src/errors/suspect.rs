@@ -1,0 +1,221 @@
+//! Finds the change that probably caused an incident.
+//!
+//! Only a change that began before the incident and is still in effect can be its cause. The usual
+//! suspect is the last *direct* one: it changed the plugin that throws, or any plugin if none throws.
+//!
+//! A later *indirect* one is an undo, or changed another plugin on the same routes. It is the suspect
+//! if the incident began while it reached the nodes. If the direct change is old, a minute later is
+//! close enough.
+
+use std::cmp::Reverse;
+
+use kctl_core::state::changes::effects::{Effect, Part};
+use kctl_core::state::changes::{Change, progress};
+use kctl_core::state::configs::{ConfigRevision, PluginEdits, is_outdated, is_suspended};
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::Phase;
+use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
+use kctl_rollout::traffic::ongoing::find_served_at;
+use kctl_shared::name::GroupName;
+use kctl_shared::routes::RouteScope;
+use kctl_shared::time::Timestamp;
+
+use super::incident::Incident;
+
+/// A quiet route may need this long to show what a change did.
+const JUST_BEFORE_MS: u64 = 60_000;
+
+/// The kept changes of one group.
+pub(super) struct GroupChanges<'a> {
+    pub state: &'a ClusterState,
+    pub name: &'a GroupName,
+    pub group: &'a Group,
+    pub changes: &'a [Change],
+    /// Newest first.
+    pub effects: Vec<Effect<'a>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Suspect<'a> {
+    pub history: &'a GroupChanges<'a>,
+    pub effect: Effect<'a>,
+}
+
+/// `histories` are those of `group` and of its Kong control planes.
+pub(super) fn find<'a>(
+    histories: &'a [GroupChanges<'a>],
+    group: &GroupName,
+    incident: &Incident<'_>,
+) -> Option<Suspect<'a>> {
+    let mut suspects: Vec<Suspect<'a>> = Vec::new();
+    for history in histories {
+        let effects = history.effects.iter().copied();
+        suspects.extend(effects.map(|effect| Suspect { history, effect }));
+    }
+    suspects.retain(|suspect| suspect.reaches(group) && suspect.may_have_caused(incident));
+    suspects.sort_by_key(|suspect| Reverse(suspect.effect.part.began_at()));
+
+    let direct = suspects.iter().find(|suspect| suspect.is_direct(incident));
+    let is_direct_recent = direct.is_some_and(|direct| direct.lead_ms(incident) < AFTER_CHANGE_MS);
+    let max_lead_ms = if is_direct_recent { 0 } else { JUST_BEFORE_MS };
+    let indirect = suspects
+        .iter()
+        .take_while(|suspect| !suspect.is_direct(incident))
+        .filter(|suspect| !incident.is_recurring && suspect.lead_ms(incident) <= max_lead_ms)
+        .find(|suspect| suspect.may_share_routes(incident));
+    let last_resort = suspects.iter().find(|suspect| {
+        Some(suspect.effect.plugin) == incident.plugin && !suspect.effect.is_undo()
+    });
+    indirect.or(direct).or(last_resort).copied()
+}
+
+impl<'a> GroupChanges<'a> {
+    /// Whether the effect is an undo that has taken another change back.
+    pub fn cancels_another(&self, undo: &Effect<'_>) -> bool {
+        self.effects.iter().any(|effect| {
+            effect.plugin == undo.plugin && effect.undone_by == Some(undo.change.number)
+        })
+    }
+
+    /// A change during which the incident began, and which kctl is rolling back.
+    pub fn find_rollback(&self, incident: &Incident<'_>) -> Option<&'a Change> {
+        self.changes.iter().rfind(|change| {
+            let is_rolled_back = change.steps.iter().any(|step| {
+                let mut operations = progress::operations_of(self.state, step);
+                step.rollback.is_some()
+                    || operations.any(|operation| operation.phase == Phase::RollingBack)
+            });
+            is_rolled_back && change.at <= incident.began_at && self.is_running(change)
+        })
+    }
+
+    fn is_running(&self, change: &Change) -> bool {
+        progress::is_running(self.state, self.group, change)
+    }
+}
+
+impl<'a> Suspect<'a> {
+    /// The undo of this effect, while it is too early to tell whether it helps.
+    pub fn find_pending_undo(&self, incident: &Incident<'_>) -> Option<&'a Change> {
+        let Self { history, effect } = *self;
+        let written = history.effects.iter().find(|undo| {
+            undo.plugin == effect.plugin && Some(undo.change.number) == effect.undone_by
+        });
+        if let Some(undo) = written {
+            let is_untested =
+                find_arrival(undo.part, incident).is_none_or(|at| incident.latest_at <= at);
+            return (is_untested || history.is_running(undo.change)).then_some(undo.change);
+        }
+        history.changes.iter().rfind(|undo| {
+            undo.undoes == Some(effect.change.number)
+                && undo
+                    .steps
+                    .iter()
+                    .any(|step| step.plugins.contains(effect.plugin))
+                && history.is_running(undo)
+        })
+    }
+
+    /// For how long all nodes had the change before the incident began.
+    pub fn lead_ms(&self, incident: &Incident<'_>) -> u64 {
+        find_arrival(self.effect.part, incident).map_or(0, |at| incident.began_at.since(at))
+    }
+
+    /// Data planes get the configurations of their control plane's group, but not its releases.
+    fn reaches(&self, group: &GroupName) -> bool {
+        self.history.name == group || matches!(self.effect.part, Part::Configs(_))
+    }
+
+    fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
+        let GroupChanges { state, group, .. } = *self.history;
+        let effect = &self.effect;
+        let is_cure = effect.is_undo() && effect.has_ended_harm(state, group);
+        if is_cure || effect.part.began_at() > incident.began_at {
+            return false;
+        }
+        if self.find_pending_undo(incident).is_some() {
+            return true;
+        }
+        let went_with_plugin = matches!(effect.part, Part::Configs(_))
+            && (is_suspended(state, group, effect.plugin)
+                || is_outdated(group, effect.plugin, effect.part.began_at()));
+        effect.undone_by.is_none() && !went_with_plugin
+    }
+
+    fn is_direct(&self, incident: &Incident<'_>) -> bool {
+        let has_changed_plugin = incident
+            .plugin
+            .is_none_or(|plugin| plugin == self.effect.plugin && self.is_plugin_certain());
+        has_changed_plugin && !self.history.cancels_another(&self.effect)
+    }
+
+    /// A revision from below feature level 6 does not say which of its plugins it has changed.
+    fn is_plugin_certain(&self) -> bool {
+        match self.effect.part {
+            Part::Release(_) => true,
+            Part::Configs(revision) => revision.edits.is_some() || revision.plugins.len() <= 1,
+        }
+    }
+
+    fn may_share_routes(&self, incident: &Incident<'_>) -> bool {
+        let Some(plugin) = incident
+            .plugin
+            .filter(|plugin| *plugin != self.effect.plugin)
+        else {
+            return true;
+        };
+        let all_revisions = self.history.group.configs.revisions.as_slice();
+        let revisions = match self.effect.part {
+            Part::Configs(revision) => std::slice::from_ref(revision),
+            // A new plugin is on no route yet.
+            Part::Release(operation)
+                if operation.former_release().is_none() && operation.entities.is_empty() =>
+            {
+                return false;
+            }
+            Part::Release(_) => all_revisions,
+        };
+        let harmed = list_routes(all_revisions, plugin);
+        list_routes(revisions, self.effect.plugin)
+            .iter()
+            .any(|changed| harmed.iter().any(|harmed| may_overlap(changed, harmed)))
+    }
+}
+
+/// When all nodes had the part; `None` while its operation runs.
+fn find_arrival(part: Part<'_>, incident: &Incident<'_>) -> Option<Timestamp> {
+    let delay_ms = incident.config_delay_ms;
+    match part {
+        Part::Release(operation) => operation.finished_at,
+        Part::Configs(revision) => {
+            find_served_at(revision, delay_ms).or(Some(revision.at.plus_ms(delay_ms)))
+        }
+    }
+}
+
+pub(super) fn find_edits<'a>(
+    revision: &'a ConfigRevision,
+    plugin: &str,
+) -> Option<&'a PluginEdits> {
+    revision.edits.as_ref()?.by_plugin.get(plugin)
+}
+
+/// The routes on which `revisions` have configured the plugin; all routes if they do not say.
+fn list_routes(revisions: &[ConfigRevision], plugin: &str) -> Vec<RouteScope> {
+    let edits: Vec<_> = revisions
+        .iter()
+        .filter_map(|revision| find_edits(revision, plugin))
+        .collect();
+    if edits.is_empty() || edits.iter().any(|edits| edits.more > 0) {
+        return vec![RouteScope::default()];
+    }
+    let named = edits.iter().flat_map(|edits| &edits.first);
+    named.map(|edit| edit.routes.clone()).collect()
+}
+
+/// The leader does not know which service a route belongs to.
+fn may_overlap(a: &RouteScope, b: &RouteScope) -> bool {
+    [(&a.route, &b.route), (&a.service, &b.service)]
+        .into_iter()
+        .all(|(a, b)| a.is_none() || b.is_none() || a == b)
+}

@@ -39,18 +39,23 @@ impl State {
     /// The database is down, or a plugin's list does not load.
     pub fn of(conf: &Conf, store: &Store) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
-        let path = paths::command_line(conf).path;
+        let search = paths::command_line(conf);
+        let path = search.path;
         let lua = LazyCell::new(raw::lua);
         let mut state = Self::default();
-        // The stand-in's bundled plugins have no migrations.
         let bundled: BTreeSet<&str> = bundled().collect();
         let plugins = conf
             .loaded_plugins()
             .into_iter()
-            .filter(|name| !bundled.contains(name.as_str()))
             .map(|name| (format!("kong.plugins.{name}.migrations"), name));
         for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
-            let Some(list) = find_module(&path, &namespace) else {
+            // The stand-in's bundled plugins have no migrations, but a user's replacement may.
+            let list_path = if bundled.contains(plugin.as_str()) {
+                &search.user_path
+            } else {
+                &path
+            };
+            let Some(list) = find_module(list_path, &namespace) else {
                 continue;
             };
             // The module `<namespace>` returns the names, and `<namespace>.<name>` one migration.
@@ -88,7 +93,10 @@ impl State {
     /// Marks the pending migrations as executed.
     pub fn finish(&self, data: &mut Data) {
         for (plugin, names) in &self.pending {
-            data.migrations.pending.remove(plugin);
+            // A migration that the plugin no longer lists stays pending.
+            if let Some(pending) = data.migrations.pending.get_mut(plugin) {
+                pending.retain(|name| !names.contains(name));
+            }
             data.migrations
                 .executed
                 .entry(plugin.clone())

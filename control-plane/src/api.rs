@@ -21,6 +21,7 @@ mod import;
 mod intervention;
 mod maintenance;
 mod membership;
+mod migrations;
 mod node;
 mod operation;
 mod plugin;

@@ -20,6 +20,7 @@ mod failure;
 mod kong_facts;
 mod kong_role;
 pub mod method;
+pub mod migration;
 pub mod nginx;
 pub mod probe;
 mod purpose;

@@ -17,6 +17,7 @@ pub mod configs;
 mod executables;
 pub mod hybrid;
 mod install;
+pub mod migrations;
 mod order;
 mod ownership;
 mod pin;
@@ -152,6 +153,7 @@ impl OperationRequest {
             batch: None,
             allow_downgrade: false,
             force_config: false,
+            migrations: None,
             churn: None,
             rehearsal: None,
         }))

@@ -27,7 +27,7 @@ use crate::{Decision, hybrid, recognize_retry, request};
 pub use self::obstacle::{Obstacle, obstacle_to_undo};
 
 /// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
-const UNSPECIFIED: u32 = 0;
+pub(crate) const UNSPECIFIED: u32 = 0;
 
 /// Decides on an undo, by turning it into the request that installs the earlier revision.
 pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decision, Fault> {
@@ -181,6 +181,7 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         set_nginx: Some(installed.set_nginx),
         signature: String::new(),
         architectures: Vec::new(),
+        migrations: None,
         rehearse: false,
         drop_values: false,
     }

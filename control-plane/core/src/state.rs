@@ -23,6 +23,7 @@ pub mod ephemeral;
 pub mod invariants;
 pub mod maintenance;
 pub mod members;
+pub mod migrations;
 pub mod pruning;
 pub mod rejections;
 mod rollback;

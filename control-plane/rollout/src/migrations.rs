@@ -5,6 +5,7 @@
 
 use kctl_core::state::model::{ClusterState, Node};
 use kctl_core::state::operation::{Operation, StepKind};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::NodeStatus;
@@ -53,6 +54,57 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
     true
 }
 
+/// Whether the node reports that its `kong migrations finish` is outstanding.
+pub fn has_unfinished_migrations(status: &NodeStatus) -> bool {
+    let mut conditions = status.conditions.iter();
+    conditions.any(|condition| condition.code == Code::MIGRATIONS_UNFINISHED)
+}
+
+/// Whether the reports show that the teardowns of the successful `install` have not begun: every
+/// node with its release has yet to finish, and may not do so now.
+pub fn is_teardown_waiting(
+    state: &ClusterState,
+    fleet: &Fleet,
+    install: &Operation,
+    now: Timestamp,
+) -> bool {
+    // A node does not report which plugin it has to finish.
+    if state
+        .operations
+        .values()
+        .any(|other| has_migrated_after(other, install))
+    {
+        return false;
+    }
+    let mut is_waiting = false;
+    for (node, _) in state.nodes_of(&install.group) {
+        let Some(status) = fleet.status(node) else {
+            continue;
+        };
+        let plugin = status.plugins.get(&install.plugin);
+        let loaded = plugin.and_then(|plugin| plugin.loaded.as_ref());
+        if loaded.is_some_and(|release| release.digest == install.release) {
+            if !has_unfinished_migrations(status) || may_finish(state, fleet, node, now) {
+                return false;
+            }
+            is_waiting = true;
+        }
+    }
+    is_waiting
+}
+
+/// Whether `other` brought migrations to the group, and had not ended when `install` did.
+fn has_migrated_after(other: &Operation, install: &Operation) -> bool {
+    let is_later = other.finished_at.is_none() || other.finished_at > install.finished_at;
+    is_later
+        && other.group == install.group
+        && other.command_id() != install.command_id()
+        && other
+            .migrations
+            .as_ref()
+            .is_some_and(|plan| !plan.of_release.is_empty())
+}
+
 /// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet
 /// does not count: it may need these migrations finished before its own can run.
 fn can_bring_older_release(operation: &Operation) -> bool {
@@ -60,7 +112,13 @@ fn can_bring_older_release(operation: &Operation) -> bool {
     if operation.policy.rehearsal_only {
         return false;
     }
-    operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
+    let interrupts_teardown = operation
+        .migrations
+        .as_ref()
+        .is_some_and(|plan| !plan.interrupted.is_empty());
+    operation.allow_downgrade
+        || interrupts_teardown
+        || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
 }
 
 /// A group has one database. Across groups, `datastore` identifies it, and is empty without one.
@@ -95,7 +153,7 @@ fn may_run_other_release(
 }
 
 /// Whether the release has migrations. A release that the catalogue has forgotten may have some.
-fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
+pub fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     state.releases.get(digest).is_none_or(|release| {
         release
             .files

@@ -65,6 +65,13 @@ fn decide_parts<R>(
     Ok(decisions)
 }
 
+/// Adds to the response of each part its own warnings.
+pub(super) fn add_warnings(responses: &mut [v1::OperationAccepted], warnings: Vec<Vec<String>>) {
+    for (response, own) in responses.iter_mut().zip(warnings) {
+        response.warnings.extend(own);
+    }
+}
+
 impl Api {
     pub(super) async fn begin_installs(
         &self,
@@ -89,11 +96,17 @@ impl Api {
                 |part| kctl_admission::install(sources, part),
             )
         })?;
+        let mut warnings = Vec::new();
+        for (decision, part) in decisions.iter_mut().zip(&parts) {
+            warnings.push(self.plan_install_migrations(decision, part).await?);
+        }
         // Releases may fail only in combination, so a dry run rehearses all parts on one node.
         self.publisher
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
-        self.start_batch(batch, decisions, only_plans).await
+        let mut accepted = self.start_batch(batch, decisions, only_plans).await?;
+        add_warnings(&mut accepted.operations, warnings);
+        Ok(accepted)
     }
 
     pub(super) async fn begin_removals(

@@ -24,9 +24,10 @@ impl Api {
         &self,
         request: &v1::InstallRequest,
     ) -> Result<v1::OperationAccepted, Fault> {
-        let decision = self
+        let mut decision = self
             .publisher
             .view(|sources| kctl_admission::install(sources, request))?;
+        let migration_warnings = self.plan_install_migrations(&mut decision, request).await?;
 
         let warning = self.warn_of_go_plugin(request, &decision);
 
@@ -34,6 +35,7 @@ impl Api {
         // operation even in a dry run, though it installs nothing.
         let only_plans = request.dry_run && !request.rehearse;
         let mut accepted = self.execute_decision(decision, only_plans).await?;
+        accepted.warnings.extend(migration_warnings);
         if let Some(warning) = warning
             && !accepted.warnings.contains(&warning)
         {
@@ -196,10 +198,10 @@ impl PluginService for Api {
         request: Request<v1::UndoRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let decision = self.decide_undo(&request).await?;
-        Ok(Response::new(
-            self.execute_decision(decision, request.dry_run).await?,
-        ))
+        let (decision, warnings) = self.decide_undo(&request).await?;
+        let mut accepted = self.execute_decision(decision, request.dry_run).await?;
+        accepted.warnings.extend(warnings);
+        Ok(Response::new(accepted))
     }
 
     async fn history(

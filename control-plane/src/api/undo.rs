@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use kctl_admission::migrations::MigrationsByRelease;
 use kctl_admission::{Decision, Obstacle, request};
 use kctl_core::state::Command;
 use kctl_core::state::operation::{Intervention, RequestKey};
@@ -15,6 +16,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
 use super::Api;
+use super::batch::add_warnings;
 use super::intervention::InterventionRequest;
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
@@ -34,28 +36,47 @@ impl Api {
         let mut together = Vec::new();
         let mut alone = Vec::new();
         for undo in undos {
-            let decision = self
+            let (decision, warnings) = self
                 .decide_undo(&v1::UndoRequest { dry_run, ..undo })
                 .await?;
             match &decision {
                 Decision::Start(operation) if operation.previous.is_some() => {
-                    together.push(decision)
+                    together.push((decision, warnings))
                 }
-                _ => alone.push(decision),
+                _ => alone.push((decision, warnings)),
             }
         }
         if together.len() == 1 {
             alone.append(&mut together);
         }
 
-        let mut answers = self.start_batch(batch, together, dry_run).await?.operations;
-        for decision in alone {
+        let (decisions, mut warnings): (Vec<_>, Vec<_>) = together.into_iter().unzip();
+        let mut answers = self
+            .start_batch(batch, decisions, dry_run)
+            .await?
+            .operations;
+        for (decision, own_warnings) in alone {
+            warnings.push(own_warnings);
             answers.push(self.execute_decision(decision, dry_run).await?);
         }
+        add_warnings(&mut answers, warnings);
         Ok(answers)
     }
 
-    pub(super) async fn decide_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
+    /// Returns the decision, and the warnings about migrations.
+    pub(super) async fn decide_undo(
+        &self,
+        request: &v1::UndoRequest,
+    ) -> Result<(Decision, Vec<String>), Fault> {
+        let mut decision = self.admit_undo(request).await?;
+        let none_declared = MigrationsByRelease::new();
+        let warnings = self
+            .plan_migrations(&mut decision, request.force_migrations, none_declared)
+            .await?;
+        Ok((decision, warnings))
+    }
+
+    async fn admit_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
         // The idempotency key, by which the state machine recognizes a retry.
         let key = RequestKey {
             id: request::parse_request_id(&request.request_id)?,
@@ -74,6 +95,7 @@ impl Api {
             }
             // The abort and the undo are two commands here, so the abort needs a key of its own.
             Some(Obstacle::InTheWay(operation)) => {
+                self.ensure_migrations_allow(request).await?;
                 let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
                 self.abort_for_undo(&operation, RequestKey { id, ..key }, RESCUE_REASON)
                     .await?;

@@ -17,6 +17,7 @@ mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
+mod migrations;
 mod nodes;
 mod operations;
 mod plugins;

@@ -239,6 +239,7 @@ impl ViewSources<'_> {
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: self.failed_starts(name),
+            pending_teardowns: crate::migrations::list_pending_teardowns(group),
             configs_comparing: configs::is_comparing(
                 self.state,
                 self.fleet,

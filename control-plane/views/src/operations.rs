@@ -56,6 +56,7 @@ impl ViewSources<'_> {
         let traffic = self.traffic(operation).unwrap_or_default();
         v1::OperationView {
             id: operation.id.to_string(),
+            migrations_left: crate::migrations::list_left(operation),
             kind: if operation.policy.rehearsal_only {
                 v1::OperationView::REHEARSAL_KIND.into()
             } else {

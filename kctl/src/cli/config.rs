@@ -189,6 +189,9 @@ pub struct FilePluginsArgs {
     /// now.
     #[arg(long)]
     pub force_config: bool,
+    /// Install the files' releases even if they lack a migration whose teardown has run.
+    #[arg(long)]
+    pub force_migrations: bool,
     #[command(flatten)]
     pub rocks: RocksArgs,
     #[command(flatten)]
@@ -223,7 +226,9 @@ pub struct ApplyArgs {
     #[arg(
         long,
         value_name = "FILE",
-        conflicts_with_all = ["prune", "prune_plugins", "adopt", "group", "force_config", "lock"]
+        conflicts_with_all = [
+            "prune", "prune_plugins", "adopt", "group", "force_config", "force_migrations", "lock"
+        ]
     )]
     pub plan: Option<PathBuf>,
     #[command(flatten)]

@@ -57,6 +57,9 @@ pub struct PromoteArgs {
     /// Install the release even if it rejects configurations that the plugin has in Kong.
     #[arg(long)]
     pub force_config: bool,
+    /// Install the release even if it lacks a migration whose teardown has run.
+    #[arg(long)]
+    pub force_migrations: bool,
     /// With --dry-run: rehearse the upgrade on one node, and show how the releases differ.
     #[arg(long, requires = "dry_run", conflicts_with_all = ["no_traffic_check", "detach"])]
     pub rehearse: bool,

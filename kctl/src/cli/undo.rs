@@ -27,6 +27,9 @@ pub struct UndoArgs {
     /// Go back even if the release rejects configurations that the plugin has in Kong.
     #[arg(long)]
     pub force_config: bool,
+    /// Go back even if the release lacks a migration whose teardown has run.
+    #[arg(long)]
+    pub force_migrations: bool,
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]

@@ -140,7 +140,8 @@ pub(crate) async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(
 /// is left.
 pub(crate) async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
-        eprintln!("… finishing  the migrations");
+        // After a rollback, the check finds nothing to finish.
+        eprintln!("… checking   the migrations");
     }
     let poller = Poller::every(POLL_INTERVAL);
     let is_done = || !gateway.is_changing() && !gateway.has_migrations_to_finish();

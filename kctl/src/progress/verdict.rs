@@ -62,7 +62,7 @@ fn is_caused_by_other_operation(view: &OperationView) -> bool {
 /// Whether the operation has rolled back completely, and has no error that the `others` lack.
 fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
     let is_rolled_back = evidence::describe_rollback(view).is_some();
-    if others.is_empty() || !is_rolled_back {
+    if others.is_empty() || !is_rolled_back || !view.migrations_left.is_empty() {
         return false;
     }
     let other_errors: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
@@ -115,6 +115,8 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
 
     if let Some(line) = evidence::describe_rollback(view) {
         note!("↺ {line}");
+    } else if let Some(line) = evidence::describe_migrations_left(view) {
+        note!("▲ {line}");
     }
     let unproven = find_nodes_awaiting_start(view);
     for (node, step) in &unproven {

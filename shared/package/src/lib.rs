@@ -39,6 +39,7 @@ mod layout;
 pub mod limits;
 mod links;
 pub mod lua;
+mod migrations;
 mod naming;
 pub mod native;
 mod options;

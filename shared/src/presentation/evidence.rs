@@ -115,8 +115,34 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     } else {
         String::new()
     };
+    if let Some(migrations) = describe_migrations_left(operation) {
+        return Some(format!("Rolled back: {current_state}. {migrations}{harm}"));
+    }
     Some(format!(
         "Rolled back, everything is as before: {current_state}.{harm}"
+    ))
+}
+
+/// The sentence that names the migrations which a rollback has not reverted.
+pub fn describe_migrations_left(operation: &OperationView) -> Option<String> {
+    if operation.migrations_left.is_empty() {
+        return None;
+    }
+    let mut names = Vec::new();
+    for migration in &operation.migrations_left {
+        let note = if migration.uncertain {
+            " (kctl cannot tell whether it ran)"
+        } else if migration.teardown_pending {
+            " (its teardown stays pending)"
+        } else {
+            ""
+        };
+        names.push(format!("{}{note}", migration.name));
+    }
+    Some(format!(
+        "Migrations of {} stay in the database: {}.",
+        operation.plugins.join(" "),
+        names.join(", ")
     ))
 }
 

@@ -153,7 +153,9 @@ fn level_of_operation(operation: &Operation) -> Level {
         || policy.accept.contains(&Accepted::Open);
     // For example a fix or an undo, instead of an ordinary change.
     let has_special_purpose = !policy.purpose.is_change();
-    if has_special_purpose || involves_rehearsal || policy.drops_values {
+    if operation.migrations.is_some() {
+        Level::SIX
+    } else if has_special_purpose || involves_rehearsal || policy.drops_values {
         Level::FIVE
     } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
         Level::FOUR

@@ -34,6 +34,7 @@ pub mod ephemeral;
 pub mod history;
 pub mod maintenance;
 pub mod members;
+pub mod migrations;
 pub mod model;
 pub mod operation;
 pub mod sealing;

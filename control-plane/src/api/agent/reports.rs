@@ -3,9 +3,8 @@
 //! Reports go into the *inventory*, the leader's in-memory table of nodes. The more agents are
 //! connected, the less often the leader asks each for a heartbeat.
 
-use kctl_rollout::migrations::may_finish;
+use kctl_rollout::migrations::{has_unfinished_migrations, may_finish};
 use kctl_shared::certificate::CertificateReport;
-use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::agent::agent_message::Body as FromAgent;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
@@ -80,15 +79,12 @@ impl AgentStream {
 
     /// Whether the node has migrations to finish, and may do so now.
     fn can_finish_migrations(&self, agent: &ConnectedAgent) -> bool {
-        let has_unfinished_migrations = self.api.inventory.with_fleet(|fleet| {
-            fleet.status(&agent.handle.node).is_some_and(|status| {
-                status
-                    .conditions
-                    .iter()
-                    .any(|condition| condition.code == Code::MIGRATIONS_UNFINISHED)
-            })
+        let is_unfinished = self.api.inventory.with_fleet(|fleet| {
+            fleet
+                .status(&agent.handle.node)
+                .is_some_and(has_unfinished_migrations)
         });
-        has_unfinished_migrations
+        is_unfinished
             && self.api.publisher.view(|sources| {
                 may_finish(
                     sources.state,

@@ -76,6 +76,7 @@ impl PluginChanges {
         options.lint = args.linter.clone();
         options.request.policy = Some(build_policy(ctx, &args.rollout).await?);
         options.request.force_config = args.force_config;
+        options.request.force_migrations = args.force_migrations;
         // The files decide the version, so reverting them to a lower one must work.
         options.request.allow_downgrade = true;
         Ok(Self {

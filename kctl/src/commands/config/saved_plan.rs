@@ -58,6 +58,8 @@ struct SavedPlugins {
     installs: Vec<SavedRelease>,
     removals: Vec<String>,
     force_config: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    force_migrations: bool,
     no_lint: bool,
     allow_shadow: BTreeSet<String>,
 }
@@ -151,6 +153,7 @@ impl SavedPlan {
             }
         }
         plugin_changes.options.request.force_config = saved.force_config;
+        plugin_changes.options.request.force_migrations = saved.force_migrations;
         plugin_changes.options.lint.no_lint = saved.no_lint;
         plugin_changes
             .options
@@ -191,6 +194,7 @@ pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &P
                 .collect(),
             removals: plugin_changes.removals.clone(),
             force_config: plugin_changes.options.request.force_config,
+            force_migrations: plugin_changes.options.request.force_migrations,
             no_lint: plugin_changes.options.lint.no_lint,
             allow_shadow: plugin_changes.options.allow_shadow.clone(),
         },

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_names;
-use kctl_shared::evidence::describe_rollback;
+use kctl_shared::evidence::{describe_migrations_left, describe_rollback};
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
@@ -70,7 +70,7 @@ fn describe_heading(view: &OperationView) -> String {
         view.version,
         view.phase
     );
-    if let Some(line) = describe_rollback(view) {
+    if let Some(line) = describe_rollback(view).or_else(|| describe_migrations_left(view)) {
         out.push_str(&format!("↺ {line}\n"));
     }
     if !view.id.is_empty() {

@@ -27,7 +27,8 @@ use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{
-    BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted, UploadMessage,
+    BatchAccepted, DeclaredMigration, DeclaredMigrations, InstallBatchRequest, InstallRequest,
+    OperationAccepted, UploadMessage,
 };
 use kctl_source::Request;
 
@@ -264,6 +265,7 @@ fn build_request(
         set_nginx: options.sets_nginx(package.plugin.as_str()),
         allow_shadow: options.allows_shadow(package.plugin.as_str()),
         drop_values: options.drop_values.contains(package.plugin.as_str()),
+        migrations: dry_run.then(|| declare_migrations(plugin)),
         // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
         architectures: if dry_run {
             package
@@ -277,6 +279,19 @@ fn build_request(
         request_id: request_id.to_owned(),
         dry_run,
         ..options.request.clone()
+    }
+}
+
+/// Describes the migrations for a dry run, which uploads no artifact to read them from.
+fn declare_migrations(plugin: &CheckedPlugin) -> DeclaredMigrations {
+    let migrations = plugin.package.migrations().into_iter();
+    let declared = migrations.map(|migration| DeclaredMigration {
+        name: migration.name,
+        content: migration.content.to_string(),
+        has_teardown: migration.has_teardown,
+    });
+    DeclaredMigrations {
+        migrations: declared.collect(),
     }
 }
 

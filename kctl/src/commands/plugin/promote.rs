@@ -166,6 +166,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
         },
         allow_downgrade: args.allow_downgrade,
         force_config: args.force_config,
+        force_migrations: args.force_migrations,
         rehearse: args.rehearse,
         method: value_name(method),
         place,

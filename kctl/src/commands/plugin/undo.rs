@@ -1,5 +1,6 @@
 //! `kctl plugin undo`: returns a plugin to an earlier revision.
 
+use kctl_shared::evidence::describe_migrations_left;
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{OperationAccepted, OperationView, UndoRequest};
@@ -27,6 +28,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     }
     let request = UndoRequest {
         force_config: args.force_config,
+        force_migrations: args.force_migrations,
         request_id: choose_request_id(&args.flow.request_id)?,
         plugin: args.name.clone(),
         group,
@@ -65,8 +67,10 @@ fn find_aborted_operation(accepted: &OperationAccepted) -> Option<&OperationView
 async fn follow_abort(ctx: &CommandContext, args: &UndoArgs, aborted: &OperationView) -> Outcome {
     let name = &args.name;
     eprintln!("… aborting   {} {name}, which harms clients", aborted.kind);
-    let describe_success =
-        |view: &OperationView| format!("✔ {name} is as before operation {}.\n", view.id);
+    let describe_success = |view: &OperationView| match describe_migrations_left(view) {
+        Some(migrations) => format!("✔ Operation {} is rolled back. {migrations}\n", view.id),
+        None => format!("✔ {name} is as before operation {}.\n", view.id),
+    };
     let resource_name = format!("plugin/{name}");
     follow_rollback(
         ctx,

@@ -175,7 +175,7 @@ impl Kong {
         let reason = match &self.changes.migration_facts().finish_failure {
             Some((_, failure)) => failure.message.clone(),
             None => {
-                "kctl finishes them once every node of the group is proven to run the new release"
+                "kctl finishes those of the installed releases once every node of the group runs them"
                     .to_owned()
             }
         };

@@ -165,7 +165,8 @@ impl Migrations<'_> {
             let message = format!(
                 "Kong cannot run {new} before {pending} is finished; \
                  kctl finishes that once every node of the group runs a release that has it, \
-                 so complete that rollout first"
+                 so complete that rollout first. If it was taken back, you can also leave the \
+                 pending migration out of this release"
             );
             return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
         }

@@ -69,6 +69,7 @@ pub fn find_problems(view: &StatusView) -> Vec<AttentionItem> {
         items.extend(find_config_wait(group, &view.nodes));
     }
     items.extend(view.groups.iter().flat_map(find_failed_starts));
+    items.extend(view.groups.iter().flat_map(find_pending_teardowns));
     items.extend(find_kong_skew(view));
     items.extend(find_kctl_skew(view));
     for node in &view.nodes {
@@ -208,6 +209,20 @@ fn find_failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> 
         item.with_subject(&start.plugin)
             .with_node(&start.node)
             .with_detail(format!("reason: {}", error.code))
+    })
+}
+
+/// A warning for each migration whose release was taken back before its teardown ran.
+fn find_pending_teardowns(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
+    group.pending_teardowns.iter().map(|migration| {
+        let message = format!(
+            "migration {} of {} {} stays in the database of group {}, with its teardown pending",
+            migration.name, migration.plugin, migration.version, group.name
+        );
+        let remedy =
+            "install a corrected release; the teardown runs only if that has the migration";
+        AttentionItem::new(Severity::Warning, Code::TEARDOWN_PENDING, message, remedy)
+            .with_subject(&migration.plugin)
     })
 }
 

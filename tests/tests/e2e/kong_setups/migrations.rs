@@ -7,9 +7,9 @@
 
 use std::fs;
 
-use kctl_tests::cluster::Cluster;
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{restart_with_settings, run_kong};
-use kctl_tests::plugins::with_migrations;
+use kctl_tests::plugins::{broken_init_worker, with_migrations};
 use kctl_tests::until;
 
 /// Each migration's name, and whether it has a second part. Release N has the first N of them.
@@ -74,6 +74,105 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
             .as_deref(),
         Some("2.0.0")
     );
+}
+
+#[track_caller]
+fn assert_says(output: &KctlOutput, words: &str) {
+    assert!(
+        output.stdout.contains(words) || output.stderr.contains(words),
+        "{words}: {output:?}"
+    );
+}
+
+fn undo(cluster: &Cluster, flags: &[&str]) -> KctlOutput {
+    cluster.kctl(&[&["plugin", "undo", "tabled", "--all-nodes"][..], flags].concat())
+}
+
+/// Waits until no agent has a `kong migrations finish` ahead, and returns the problems that remain.
+fn wait_for_settled_problems(cluster: &Cluster) -> String {
+    until("the agents to settle their migrations", || {
+        let status = cluster.try_json(&["status"])?;
+        let is_settled = !status.to_string().contains("MIGRATIONS_UNFINISHED");
+        is_settled.then(|| status["attention"].to_string())
+    })
+}
+
+#[test]
+fn migrations_outlive_a_rollback_and_a_finished_teardown_bars_the_way_back() {
+    let cluster = Cluster::start(1, 1);
+    let root = cluster.temp();
+    let node = cluster.node("kong-1");
+    let first = with_migrations(root, "tabled", "1.0.0", &MIGRATIONS[..1]);
+    cluster.install(&first).ok();
+
+    // The release fails only after its migration has run.
+    let failing = with_migrations(root, "tabled", "2.0.0", &MIGRATIONS[..2]);
+    let handler = "kong/plugins/tabled/handler.lua";
+    let broken = broken_init_worker(root, "tabled", "2.0.0");
+    fs::copy(broken.join(handler), failing.join(handler)).unwrap();
+    let output = cluster.install_with(&failing, &["--no-lint", "--preflight", "parse"]);
+    assert_says(&output, "stay in the database: 001_drops");
+    assert!(!output.stderr.contains("everything is as"), "{output:?}");
+    assert!(wait_for_settled_problems(&cluster).contains("TEARDOWN_PENDING"));
+
+    let changed = with_migrations(root, "tabled", "2.0.1", &MIGRATIONS[..2]);
+    let file = changed.join("kong/plugins/tabled/migrations/001_drops.lua");
+    let source = fs::read_to_string(&file).unwrap();
+    fs::write(&file, source.replace("UUID", "TEXT")).unwrap();
+    let warning = "001_drops of tabled 2.0.1 differs";
+    assert_says(&cluster.install_with(&changed, &["--dry-run"]), warning);
+    assert_says(&cluster.install(&changed), warning);
+    assert!(!wait_for_settled_problems(&cluster).contains("TEARDOWN_PENDING"));
+
+    let reloads = cluster.sighup_count(&node);
+    let code = "MIGRATION_IRREVERSIBLE";
+    undo(&cluster, &["--dry-run"]).fails_with(code);
+    undo(&cluster, &[]).fails_with(code);
+    let other = with_migrations(root, "other", "1.0.0", &MIGRATIONS[..1]);
+    cluster
+        .install_with(&first, &[other.to_str().unwrap(), "--allow-downgrade"])
+        .fails_with(code);
+    assert_eq!(cluster.sighup_count(&node), reloads);
+
+    let forced = undo(&cluster, &["--force-migrations"]);
+    assert_says(&forced, "are not reverted: 001_drops");
+    forced.ok();
+
+    cluster.remove("tabled").ok();
+    cluster.install(&first).fails_with(code);
+    assert_says(&cluster.install_with(&changed, &["--dry-run"]), warning);
+}
+
+#[test]
+fn an_undo_before_the_teardown_needs_no_force_and_leaves_it_pending() {
+    let cluster = Cluster::start(1, 2);
+    let first = with_migrations(cluster.temp(), "tabled", "1.0.0", &MIGRATIONS[..1]);
+    let second = with_migrations(cluster.temp(), "tabled", "2.0.0", &MIGRATIONS[..2]);
+    cluster.install(&first).ok();
+    cluster.kctl(&["node", "hold", "kong-2", "-m", "away"]).ok();
+    let upgrade = cluster.install_with(&second, &["--detach"]).ok();
+    let id = upgrade.trim();
+    cluster
+        .kctl(&["operation", "excuse", id, "--node", "kong-2", "-m", "away"])
+        .ok();
+    assert_eq!(cluster.wait_until_ended(id)["phase"], "Succeeded");
+
+    let plan = until("kong-1 to report the waiting teardown", || {
+        let output = undo(&cluster, &["--dry-run"]);
+        (output.code == 0).then_some(output)
+    });
+    assert_says(&plan, "001_drops of 2.0.0 (its teardown stays pending)");
+    let started = undo(&cluster, &["--detach"]).ok();
+    cluster.kctl(&["node", "unhold", "kong-2"]).ok();
+    assert_eq!(
+        cluster.wait_until_ended(started.trim())["phase"],
+        "Succeeded"
+    );
+    assert!(wait_for_settled_problems(&cluster).contains("TEARDOWN_PENDING"));
+
+    // Kong lists the migration only with a release that has it, and runs no new one past it.
+    let third = with_migrations(cluster.temp(), "tabled", "3.0.0", &MIGRATIONS);
+    cluster.install(&third).fails_with("MIGRATIONS_UNFINISHED");
 }
 
 #[test]

@@ -443,6 +443,12 @@ fn migrations_are_finished_before_the_command_ends() {
         local_kong.json(&["status"])["attention"],
         serde_json::json!([])
     );
+
+    // Each command starts the member and the agent again, and they still know of the teardown.
+    let lacking = plugins::working(local_kong.temp(), "moody", "3.0.0");
+    local_kong
+        .install(&lacking)
+        .fails_with("MIGRATION_IRREVERSIBLE");
 }
 
 #[test]

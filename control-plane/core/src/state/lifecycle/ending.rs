@@ -21,7 +21,7 @@ use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin};
 use crate::state::operation::{Operation, OperationKind, Phase};
 use crate::state::rejections::outdated;
-use crate::state::{catalogue, configs, cursor, history, leftovers};
+use crate::state::{catalogue, configs, cursor, history, leftovers, migrations};
 
 /// Ends an operation whose steps are all over. `unserved` are the plugin's configurations that Kong
 /// does not serve, by id, each with the reason. The result lists them as `refused`.
@@ -62,6 +62,7 @@ pub(in crate::state) fn end(
         return Vec::new();
     };
     record_result(state, at, &operation, phase);
+    migrations::record(state, &operation, phase);
     configs::end_operation(state, &operation);
     if let Some(operation) = state.operations.get_mut(id) {
         operation.phase = phase;

@@ -29,6 +29,7 @@ use super::changes::Change;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
+use super::migrations::AppliedMigration;
 use super::operation::Operation;
 use super::sealing::Sealing;
 use super::target::Target;
@@ -162,6 +163,10 @@ pub struct Group {
     /// Public keys. If there are any, only releases that one of them signed may be installed.
     #[serde(default)]
     pub signers: BTreeSet<String>,
+    /// The migrations that have run in the database; removed plugins are included. From feature
+    /// level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrations: BTreeMap<PluginName, Vec<AppliedMigration>>,
     /// What the latest commands did, oldest first. From feature level 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,

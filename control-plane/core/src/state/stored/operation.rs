@@ -30,6 +30,7 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::churn::Churn;
+use super::migrations::MigrationPlan;
 use super::target::Target;
 
 pub use intervention::{
@@ -115,6 +116,9 @@ pub struct Operation {
     /// Clusters below feature level 5 never set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<Rehearsal>,
+    /// Set if a group with a database gets another release. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migrations: Option<Box<MigrationPlan>>,
 }
 
 /// The node that reads and deletes plugin entities for the operation, under a lease.

@@ -88,7 +88,9 @@ impl OperationAction {
             Self::Excuse => {
                 "No barrier waits for this node any more, and the operation ends as partial."
             }
-            Self::Abort => "The operation rolls back, until every node is as it was before.",
+            Self::Abort => {
+                "The operation rolls back, until every node is as it was before. Migrations stay."
+            }
         }
     }
 }

@@ -40,6 +40,7 @@ impl InstallOptions {
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,
+            force_migrations: args.force_migrations,
             rehearse: args.rehearse,
             method: value_name(method),
             place,

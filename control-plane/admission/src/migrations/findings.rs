@@ -1,0 +1,142 @@
+//! Words the error and the warnings about a release that lacks or changes an applied migration.
+//! `title` is the release's plugin and version.
+
+use kctl_core::state::migrations::{AppliedMigration, MigrationPlan, Progress};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+pub(super) fn ensure_no_teardown_is_lacking(
+    title: &str,
+    plan: &MigrationPlan,
+) -> Result<(), Fault> {
+    if !plan.lacking().any(|applied| is_torn_down(plan, applied)) {
+        return Ok(());
+    }
+    let message = format!(
+        "{}. A teardown deletes what former releases read, so this release may fail on every request",
+        describe_lacking(title, plan)
+    );
+    Err(Fault::new(Code::MIGRATION_IRREVERSIBLE, message).hint(
+        "install a corrected release that keeps these migrations. If this release works without \
+         what the teardown deleted, or you have restored that, repeat the command with \
+         --force-migrations",
+    ))
+}
+
+pub(super) fn list_warnings(title: &str, plan: &MigrationPlan) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if plan.lacking().next().is_some() {
+        warnings.push(describe_lacking(title, plan));
+    }
+    for applied in &plan.applied {
+        let own = plan.find_in_release(applied.name());
+        if own.is_some_and(|own| own.content != applied.migration.content) {
+            warnings.push(describe_changed(title, applied));
+        }
+    }
+    warnings
+}
+
+fn is_torn_down(plan: &MigrationPlan, applied: &AppliedMigration) -> bool {
+    applied.migration.has_teardown
+        && matches!(applied.progress, Progress::Due(_) | Progress::Finished)
+        && !plan.interrupted.contains(&applied.migration.name)
+}
+
+fn describe_lacking(title: &str, plan: &MigrationPlan) -> String {
+    let mut names = Vec::new();
+    for applied in plan.lacking() {
+        let note = if applied.progress == Progress::Uncertain {
+            " (kctl cannot tell whether it ran)"
+        } else if is_torn_down(plan, applied) {
+            " (with its teardown)"
+        } else if applied.migration.has_teardown {
+            " (its teardown stays pending)"
+        } else {
+            ""
+        };
+        names.push(format!("{} of {}{note}", applied.name(), applied.version));
+    }
+    format!(
+        "{title} lacks migrations that have run and are not reverted: {}",
+        names.join(", ")
+    )
+}
+
+fn describe_changed(title: &str, applied: &AppliedMigration) -> String {
+    let consequence = match applied.progress {
+        Progress::Uncertain => {
+            "may have run. If so, Kong will skip it: put the correction into a migration with a \
+             new name"
+        }
+        // Kong runs no new migration while the release lists a pending one.
+        Progress::Pending | Progress::Abandoned => {
+            "ran. Kong will skip it, except for its teardown: to correct its first part, replace \
+             it by a migration with a new name"
+        }
+        Progress::Due(_) | Progress::Finished => {
+            "ran. Kong will skip it: put the correction into a migration with a new name"
+        }
+    };
+    format!(
+        "migration {} of {title} differs from the one that an earlier install of {} {consequence}",
+        applied.name(),
+        applied.version
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::digest::Digest;
+    use kctl_shared::operation_id::OperationId;
+    use kctl_shared::spec::migration::Migration;
+
+    use super::*;
+
+    /// The plan of a release that lacks the one applied migration.
+    fn plan(has_teardown: bool, progress: Progress) -> MigrationPlan {
+        let migration = Migration {
+            name: "001_next".into(),
+            content: Digest::of(b"first"),
+            has_teardown,
+        };
+        MigrationPlan {
+            applied: vec![AppliedMigration {
+                migration,
+                version: "2.0.0".into(),
+                progress,
+            }],
+            ..MigrationPlan::default()
+        }
+    }
+
+    #[test]
+    fn a_lacking_migration_is_named_and_only_a_teardown_that_ran_rejects() {
+        let due = plan(true, Progress::Due(OperationId::default()));
+        let interrupted = MigrationPlan {
+            interrupted: vec!["001_next".into()],
+            ..due.clone()
+        };
+        for (plan, is_rejected) in [
+            (plan(true, Progress::Finished), true),
+            (due, true),
+            (interrupted, false),
+            (plan(false, Progress::Finished), false),
+            (plan(true, Progress::Pending), false),
+            (plan(true, Progress::Uncertain), false),
+        ] {
+            let result = ensure_no_teardown_is_lacking("a 1.0.0", &plan);
+            assert_eq!(result.is_err(), is_rejected, "{plan:?}");
+            assert!(list_warnings("a 1.0.0", &plan)[0].contains("001_next of 2.0.0"));
+        }
+    }
+
+    #[test]
+    fn only_other_content_under_the_same_name_gets_the_cure() {
+        let mut plan = plan(true, Progress::Finished);
+        plan.of_release = vec![plan.applied[0].migration.clone()];
+        assert!(list_warnings("a 3.0.0", &plan).is_empty());
+        plan.of_release[0].content = Digest::of(b"second");
+        assert!(list_warnings("a 3.0.0", &plan)[0].contains("a new name"));
+    }
+}

@@ -1,0 +1,90 @@
+//! Reads the migrations of releases from their artifacts, so that admission can check an install or
+//! an undo against the database.
+
+use kctl_admission::Decision;
+use kctl_admission::migrations::{self, Candidate, Checked, MigrationsByRelease};
+use kctl_rollout::migrations::has_migrations;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1;
+use kctl_shared::spec::migration::Migration;
+use kctl_storage::artifacts::outline;
+
+use super::Api;
+
+impl Api {
+    /// As [`Self::plan_migrations`], for a request to install.
+    pub(super) async fn plan_install_migrations(
+        &self,
+        decision: &mut Decision,
+        request: &v1::InstallRequest,
+    ) -> Result<Vec<String>, Fault> {
+        let declared = migrations::parse_declared(request)?;
+        self.plan_migrations(decision, request.force_migrations, declared)
+            .await
+    }
+
+    /// Checks the migrations of a new operation, and notes them in it. Returns the warnings.
+    pub(super) async fn plan_migrations(
+        &self,
+        decision: &mut Decision,
+        is_forced: bool,
+        declared: MigrationsByRelease,
+    ) -> Result<Vec<String>, Fault> {
+        let Decision::Start(operation) = decision else {
+            return Ok(Vec::new());
+        };
+        let candidate = Candidate::of_operation(operation, is_forced);
+        let checked = self.check_migrations(&candidate, declared).await?;
+        let level = self.consensus.with_state(|state| state.feature_level);
+        if level >= Level::SIX && !operation.policy.rehearsal_only {
+            operation.migrations = checked.plan.map(Box::new);
+        }
+        Ok(checked.warnings)
+    }
+
+    /// Checks an undo that has no operation yet, so that a rejected one aborts nothing.
+    pub(super) async fn ensure_migrations_allow(
+        &self,
+        undo: &v1::UndoRequest,
+    ) -> Result<(), Fault> {
+        let candidate = self
+            .consensus
+            .with_state(|state| Candidate::of_undo(state, undo));
+        if let Some(candidate) = candidate {
+            self.check_migrations(&candidate, MigrationsByRelease::new())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn check_migrations(
+        &self,
+        candidate: &Candidate,
+        mut releases: MigrationsByRelease,
+    ) -> Result<Checked, Fault> {
+        let needed = self
+            .consensus
+            .with_state(|state| migrations::list_releases(state, candidate));
+        for release in needed {
+            if let Some(found) = self.read_migrations(&release).await {
+                releases.insert(release, found);
+            }
+        }
+        self.publisher
+            .view(|sources| migrations::check(sources, candidate, &releases))
+    }
+
+    /// The release's migrations; `None` if its artifact cannot be read.
+    async fn read_migrations(&self, release: &Digest) -> Option<Vec<Migration>> {
+        if !self
+            .consensus
+            .with_state(|state| has_migrations(state, release))
+        {
+            return Some(Vec::new());
+        }
+        let blob = self.artifacts.get(release).await.ok()?;
+        Some(outline(blob).await.ok()?.migrations())
+    }
+}

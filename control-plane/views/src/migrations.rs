@@ -1,0 +1,36 @@
+//! Shows the migrations that stay in a database after their release was taken back.
+
+use kctl_core::state::migrations::{AppliedMigration, Progress};
+use kctl_core::state::model::Group;
+use kctl_core::state::operation::Operation;
+use kctl_shared::name::PluginName;
+use kctl_shared::proto::v1;
+
+pub(super) fn list_left(operation: &Operation) -> Vec<v1::MigrationView> {
+    let left = operation.migrations.iter().flat_map(|plan| &plan.left);
+    left.map(|applied| build_view(&operation.plugin, applied))
+        .collect()
+}
+
+/// The teardowns that the installed releases lack. A running operation may be about to settle one.
+pub(super) fn list_pending_teardowns(group: &Group) -> Vec<v1::MigrationView> {
+    let mut views = Vec::new();
+    for (plugin, migrations) in &group.migrations {
+        let installed = group.plugins.get(plugin);
+        if installed.is_some_and(|installed| installed.operation.is_none()) {
+            views.extend(migrations.iter().map(|applied| build_view(plugin, applied)));
+        }
+    }
+    views.retain(|view| view.teardown_pending);
+    views
+}
+
+fn build_view(plugin: &PluginName, applied: &AppliedMigration) -> v1::MigrationView {
+    v1::MigrationView {
+        plugin: plugin.to_string(),
+        name: applied.name().to_owned(),
+        version: applied.version.clone(),
+        teardown_pending: applied.progress == Progress::Pending,
+        uncertain: applied.progress == Progress::Uncertain,
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads the database migrations of a release without running them.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::digest::Digest;
+use kctl_shared::spec::migration::Migration;
+
+use crate::Package;
+use crate::lua::{Token, tokenize};
+
+/// Kong finds the list of migrations in the first of these files.
+const LISTS: [&str; 2] = ["migrations.lua", "migrations/init.lua"];
+
+/// Content by path, relative to the plugin's directory.
+type Files<'a> = BTreeMap<&'a str, &'a [u8]>;
+
+impl Package {
+    /// The release's migrations, in the order in which Kong runs them.
+    pub fn migrations(&self) -> Vec<Migration> {
+        let files = self.files.iter();
+        let files = files.map(|file| (file.entry.path.as_str(), file.bytes.as_slice()));
+        read_migrations(&files.collect())
+    }
+}
+
+fn read_migrations(files: &Files<'_>) -> Vec<Migration> {
+    let Some(list) = LISTS.iter().find_map(|path| files.get(*path)) else {
+        return Vec::new();
+    };
+    let names = read_literal_list(list).unwrap_or_else(|| list_modules(files));
+    let mut migrations = Vec::new();
+    for name in names {
+        let module = format!("migrations/{}", name.replace('.', "/"));
+        let paths = [format!("{module}.lua"), format!("{module}/init.lua")];
+        if let Some(source) = paths.iter().find_map(|path| files.get(path.as_str())) {
+            migrations.push(read_migration(name, source));
+        }
+    }
+    migrations
+}
+
+/// The strings in the list; `None` if code computes the names.
+fn read_literal_list(source: &[u8]) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    for token in tokenize(source).0 {
+        match token {
+            Token::Text(name) if !names.contains(&name) => names.push(name),
+            Token::Concat | Token::Sign(b'(') | Token::Name("require") => return None,
+            _ => {}
+        }
+    }
+    Some(names)
+}
+
+/// Every module that a computed list could name.
+fn list_modules(files: &Files<'_>) -> Vec<String> {
+    files
+        .keys()
+        .filter_map(|path| path.strip_prefix("migrations/")?.strip_suffix(".lua"))
+        .filter(|name| *name != "init")
+        .map(str::to_owned)
+        .collect()
+}
+
+fn read_migration(name: String, source: &[u8]) -> Migration {
+    let (tokens, spans) = tokenize(source);
+    // Indentation and line ends inside SQL do not count either.
+    let words: Vec<&[u8]> = spans
+        .into_iter()
+        .flat_map(|span| source[span.bytes].split(u8::is_ascii_whitespace))
+        .filter(|word| !word.is_empty())
+        .collect();
+    // If another module builds the migration, assume the worse case.
+    let is_built_elsewhere = !mentions(&tokens, "up") && !mentions(&tokens, "up_f");
+    Migration {
+        name,
+        content: Digest::of(&words.join(&b' ')),
+        has_teardown: is_built_elsewhere || mentions(&tokens, "teardown"),
+    }
+}
+
+fn mentions(tokens: &[Token<'_>], key: &str) -> bool {
+    tokens.iter().any(|token| match token {
+        Token::Name(name) => *name == key,
+        Token::Text(text) => text == key,
+        _ => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(source: &str) -> Migration {
+        read_migration("a".into(), source.as_bytes())
+    }
+
+    #[test]
+    fn a_literal_list_decides_and_a_computed_one_names_every_file() {
+        for (list, expected) in [
+            ("return { 'b', 'a' }", vec!["b", "a"]),
+            ("return { 'a', --[['b']] }", vec!["a"]),
+            ("return find()", vec!["a", "b"]),
+        ] {
+            let files = Files::from([
+                ("migrations/init.lua", list.as_bytes()),
+                ("migrations/a.lua", b"".as_slice()),
+                ("migrations/b.lua", b"".as_slice()),
+            ]);
+            let names = Vec::from_iter(read_migrations(&files).into_iter().map(|one| one.name));
+            assert_eq!(names, expected, "{list}");
+        }
+    }
+
+    #[test]
+    fn comments_and_layout_do_not_change_a_migration() {
+        let plain = read("return {up='SELECT 1'}");
+        assert_eq!(plain, read("-- teardown\r\nreturn { up = 'SELECT  1' }"));
+        assert_ne!(plain, read("return {up='SELECT 2'}"));
+    }
+
+    #[test]
+    fn a_teardown_is_assumed_unless_the_source_rules_it_out() {
+        assert!(!read("return { up = '' }").has_teardown);
+        assert!(read("return { up = '', ['teardown'] = f }").has_teardown);
+        assert!(read("return require 'builder'").has_teardown);
+    }
+}

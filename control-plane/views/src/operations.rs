@@ -6,9 +6,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use kctl_core::state::intervene::{can_excuse, suggest_excuse};
 use kctl_core::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1;
@@ -47,12 +49,33 @@ impl ViewSources<'_> {
         })
     }
 
+    /// The first wait for a silent agent also says how to go on. One example is enough, because an
+    /// outage may affect thousands of nodes.
+    fn list_waits(&self, operation: &Operation) -> Vec<v1::WaitingOn> {
+        let Some(waits) = self.report.get(&operation.id) else {
+            return Vec::new();
+        };
+        let mut views: Vec<_> = waits.iter().map(waiting_on).collect();
+        for (wait, view) in waits.iter().zip(&mut views) {
+            if wait.reason == Code::AGENT_UNREACHABLE
+&& let Some(node) = &wait.node
+// The operation goes on without an ephemeral node by itself.
+&& !self.state.is_ephemeral(node)
+&& can_excuse(operation, node)
+            {
+                let excuse = suggest_excuse(&operation.id, node.as_str());
+                view.message += &format!("; to go on without it: {excuse}");
+                break;
+            }
+        }
+        views
+    }
+
     fn build_operation_view(
         &self,
         operation: &Operation,
         step_view: impl Fn(&Step) -> v1::StepView,
     ) -> v1::OperationView {
-        let waiting = self.report.get(&operation.id);
         let traffic = self.traffic(operation).unwrap_or_default();
         v1::OperationView {
             id: operation.id.to_string(),
@@ -68,7 +91,7 @@ impl ViewSources<'_> {
             created_at: Some(operation.created_at.to_proto()),
             finished_at: operation.finished_at.map(Timestamp::to_proto),
             error: operation.error.as_ref().map(error),
-            waiting_on: waiting.into_iter().flatten().map(waiting_on).collect(),
+            waiting_on: self.list_waits(operation),
             steps: operation.steps.iter().map(step_view).collect(),
             version: operation.version.clone(),
             previous_version: operation.previous_version.clone(),

@@ -10,6 +10,7 @@ mod webhook;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::{freeze, signal};
 use kctl_tests::{exit_code, plugins, until};
 use reqwest::Method;
@@ -299,6 +300,9 @@ fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
         &[],
     );
     cluster.wait_for_reason(&id, "AGENT_UNREACHABLE");
+    let excuse = format!("kctl operation excuse {id} --node kong-2");
+    assert_contains(&kctl_operation(cluster, &["status", &id]).stdout, &excuse);
+    wait_for_status(cluster, &excuse);
 
     // An excuse needs a reason.
     let output = kctl_operation(cluster, &["excuse", &id, "--node", "kong-2"]);

@@ -27,7 +27,7 @@ use super::operation::{
 };
 use super::rejections::{id_reused, outdated};
 
-pub use excuse::suggest_excuse;
+pub use excuse::{can_excuse, suggest_excuse};
 
 /// Applies a person's intervention, and notes it in the operation.
 pub(super) fn intervene(

@@ -24,6 +24,11 @@ pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
         .arg("REASON")
 }
 
+/// Whether the command of [`suggest_excuse`] would succeed.
+pub fn can_excuse(operation: &Operation, node: &NodeId) -> bool {
+    is_waited_for(operation, node) && !operation.is_last_unexcused_node(node)
+}
+
 pub(super) fn excuse(
     state: &mut ClusterState,
     at: LogStamp,

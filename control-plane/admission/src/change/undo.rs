@@ -43,10 +43,7 @@ pub fn plan_undo(
 ) -> Result<ChangePlan, Fault> {
     let state = sources.state;
     let name = request::parse_group(&request.group)?;
-    let key = RequestKey {
-        id: request::parse_request_id(&request.request_id)?,
-        body: request::body_hash(request),
-    };
+    let key = build_key(state.groups.get(&name), request)?;
     let change = Change::new(
         ChangeKind::Undo,
         key,
@@ -82,6 +79,29 @@ pub fn plan_undo(
     };
     planner.fill(&mut plan)?;
     Ok(plan)
+}
+
+/// A client that asks its user sends a dry run for the newest change, and then that change's id.
+/// Both get the same key, so that a repeat of the whole command is a retry.
+fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<RequestKey, Fault> {
+    let id = request::parse_request_id(&request.request_id)?;
+    let mut explicit = v1::UndoChangeRequest {
+        dry_run: false,
+        ..request.clone()
+    };
+    if request.id == NEWEST
+        && let Some(Group { changes, .. }) = group
+    {
+        let undone = match changes.iter().find(|change| change.request.id == id) {
+            Some(first_try) => first_try.undoes,
+            None => changes.last().map(|newest| newest.number),
+        };
+        explicit.id = undone.unwrap_or(NEWEST);
+    }
+    Ok(RequestKey {
+        id,
+        body: request::body_hash(&explicit),
+    })
 }
 
 fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Change, Fault> {

@@ -15,6 +15,7 @@ mod dev;
 mod doctor;
 mod export;
 mod group;
+mod history;
 mod init;
 mod installed;
 mod node;
@@ -41,6 +42,7 @@ pub use dev::*;
 pub use doctor::*;
 pub use export::*;
 pub use group::*;
+pub use history::*;
 pub use init::*;
 pub use node::*;
 pub use operation::*;
@@ -80,6 +82,16 @@ pub enum Command {
     ///
     /// Short for `kctl config apply`.
     Apply(ApplyArgs),
+    /// List what each command changed, newest first; or show one change.
+    ///
+    /// A change has the releases, configurations and removals of one command. Secret values are
+    /// masked. `-o wide` shortens nothing.
+    History(HistoryArgs),
+    /// Take a whole change back, and keep later ones.
+    ///
+    /// kctl prints the plan first, and asks on a terminal. Without a terminal it needs an ID or
+    /// --yes. It never returns to a state that was taken back because it harmed clients.
+    Undo(ChangeUndoArgs),
     /// Follow, pause, retry and abort operations.
     #[command(subcommand)]
     Operation(OperationCommand),

@@ -22,14 +22,16 @@ impl Effect {
             ("plugin", "install" | "upgrade" | "remove" | "disable" | "enable" | "undo")
             | ("config", "set" | "delete" | "adopt" | "apply" | "undo")
             | ("node", "adopt" | "reconcile" | "unhold")
-            | ("apply", _) => Some(Self::Changes),
+            | ("apply" | "undo", _) => Some(Self::Changes),
             (
                 "plugin",
                 "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"
                 | "lint" | "export" | "prune",
             )
             | ("node", "list" | "get" | "hold")
-            | ("config" | "group" | "status" | "diff" | "audit", _) => Some(Self::Reads),
+            | ("config" | "group" | "status" | "diff" | "audit" | "history", _) => {
+                Some(Self::Reads)
+            }
             ("operation", _) => Some(Self::Intervenes),
             _ => None,
         }

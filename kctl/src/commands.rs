@@ -5,6 +5,7 @@
 
 mod audit;
 mod auth;
+mod change;
 mod cluster;
 mod completion;
 mod conf;
@@ -109,6 +110,8 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff::run(&ctx()?, args).await,
         Command::Apply(args) => config::apply::run(&ctx()?, args).await,
+        Command::History(args) => change::history::run(&ctx()?, args).await,
+        Command::Undo(args) => change::undo::run(&ctx()?, args).await,
         Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,
         Command::Dev(args) => dev::run(args).await,
         Command::Doctor(args) if args.local => doctor::local::run(&printer, &args).await,

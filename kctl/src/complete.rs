@@ -1,4 +1,4 @@
-//! Fetches the names of plugins, nodes, groups and operations for the shell's completion.
+//! Fetches the names of plugins, nodes, groups, operations and changes for the shell's completion.
 //! After any failure it offers no names and prints nothing.
 
 use std::collections::BTreeSet;
@@ -7,18 +7,23 @@ use std::time::Duration;
 use clap::{Args as _, FromArgMatches as _};
 use clap_complete::{ArgValueCandidates, CompletionCandidate};
 use kctl_shared::proto::v1::{
-    ListGroupsRequest, ListNodesRequest, ListOperationsRequest, ListPluginsRequest,
+    ListChangesRequest, ListGroupsRequest, ListNodesRequest, ListOperationsRequest,
+    ListPluginsRequest,
 };
 use tonic::Status;
 
-use crate::client::{Api as _, Client, Connection, GroupApi, NodeApi, OperationApi, PluginApi};
+use crate::client::{
+    Api as _, ChangeApi, Client, Connection, GroupApi, NodeApi, OperationApi, PluginApi,
+};
 use crate::context_choice::choose_context;
 use crate::global_flags::Global;
+use crate::output::replace_controls;
 
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many operations are offered, the newest first.
 const MAX_OPERATIONS: u32 = 20;
+const MAX_CHANGES: u32 = 20;
 
 pub fn plugins() -> ArgValueCandidates {
     from_cluster(async |connection| {
@@ -54,6 +59,35 @@ pub fn groups() -> ArgValueCandidates {
             list.into_inner().groups.into_iter().map(|group| group.name),
         ))
     })
+}
+
+/// The newest changes of the group that the unfinished command names.
+pub fn changes() -> ArgValueCandidates {
+    from_cluster(async |connection| {
+        let request = ListChangesRequest {
+            group: find_group(read_line()),
+            limit: MAX_CHANGES,
+            ..ListChangesRequest::default()
+        };
+        let list = ChangeApi::over(connection).list(request).await?;
+        let ids = list.into_inner().changes.into_iter().map(|change| {
+            let help = replace_controls(change.lines().next().unwrap_or(&change.kind));
+            CompletionCandidate::new(change.id.to_string()).help(Some(help.into()))
+        });
+        Ok(ids.collect())
+    })
+}
+
+/// The value of `--group`; empty for the default group.
+fn find_group(line: impl Iterator<Item = String>) -> String {
+    let words = rejoin_split_words(line);
+    let parts = words.iter().flat_map(|word| word.splitn(2, '='));
+    let value = parts.skip_while(|part| *part != "--group").nth(1);
+    value.unwrap_or_default().to_owned()
+}
+
+fn read_line() -> impl Iterator<Item = String> {
+    std::env::args_os().map(|word| word.to_string_lossy().into_owned())
 }
 
 /// What may stand for an operation.
@@ -130,8 +164,7 @@ where
 }
 
 fn create_client() -> Option<Client> {
-    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let flags = parse_connection_flags(words)?;
+    let flags = parse_connection_flags(read_line())?;
     let context = choose_context(&flags).ok()?;
     Client::new(context).ok()
 }

@@ -271,6 +271,12 @@ pub fn sort_naturally<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
     items
 }
 
+/// Replaces control characters, so that a name or value can neither forge a line nor steer a
+/// terminal.
+pub fn replace_controls(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
+}
+
 pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.into()
 }

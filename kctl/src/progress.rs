@@ -54,6 +54,13 @@ pub fn is_done(view: &OperationView) -> bool {
     view.has_ended() || has_stopped(view)
 }
 
+/// Prints what a command is changing without having asked. Standard output is for its result.
+pub fn show_plan(style: ProgressStyle, plan: &str) {
+    if matches!(style, ProgressStyle::Auto | ProgressStyle::Plain) {
+        eprint!("{plan}");
+    }
+}
+
 /// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
 /// standard error, so each is a line of JSON.
 pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {

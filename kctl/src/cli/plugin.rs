@@ -110,7 +110,7 @@ pub enum PluginCommand {
     List,
     /// List the revisions of a plugin, including removed plugins.
     History(GroupPluginArgs),
-    /// Restore an earlier revision of a plugin.
+    /// Restore an earlier revision of one or more plugins.
     ///
     /// After a removal, kctl also restores the plugin's configurations with their old ids.
     Undo(Box<UndoArgs>),

@@ -20,6 +20,9 @@ pub struct UndoArgs {
     /// Name of the plugin.
     #[arg(add = complete::plugins())]
     pub name: String,
+    /// More plugins, which go back in the same change.
+    #[arg(value_name = "NAME", value_parser = parse_further_name, conflicts_with = "to", add = complete::plugins())]
+    pub more_names: Vec<String>,
     /// Revision to restore, a number from `kctl plugin history`. Default: the one before the
     /// newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -36,6 +39,22 @@ pub struct UndoArgs {
     pub rollout: RolloutArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
+}
+
+impl UndoArgs {
+    pub fn names(&self) -> Vec<String> {
+        let mut names = vec![self.name.clone()];
+        names.extend_from_slice(&self.more_names);
+        names
+    }
+}
+
+/// Users of Helm put the revision after the name.
+fn parse_further_name(text: &str) -> Result<String, String> {
+    match text.parse::<u32>() {
+        Ok(revision) => Err(format!("to name a revision, write --to {revision}")),
+        Err(_) => Ok(text.to_owned()),
+    }
 }
 
 #[derive(Clone, Debug, Args)]

@@ -17,7 +17,7 @@ use crate::cli::{AuditArgs, AuditCommand};
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Printer, Table, build_wide_table, format_time};
+use crate::output::{Printer, Table, build_wide_table, format_time, replace_controls};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
 #[derive(Serialize)]
@@ -160,7 +160,8 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             record.verb.clone(),
             subjects.join(" "),
             record.reason.clone(),
-            record.detail.clone(),
+            // It may name routes and consumers.
+            replace_controls(&record.detail),
             record.request_id.clone(),
             record.index.to_string(),
             record.hash.clone(),

@@ -335,7 +335,8 @@ impl Directory {
 fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowArgs)> {
     match command {
         Command::Plugin(PluginCommand::Undo(args)) => {
-            let key = format!("undo {} {:?} {:?}", args.name, args.to, args.rollout);
+            let names = args.names().join(" ");
+            let key = format!("undo {names} {:?} {:?}", args.to, args.rollout);
             Some((key, &mut args.flow))
         }
         Command::Plugin(PluginCommand::Remove(args)) => {
@@ -345,6 +346,11 @@ fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowA
                 removal.names, args.step, removal.rollout
             );
             Some((key, &mut removal.flow))
+        }
+        Command::Undo(args) => {
+            let overrides = [args.force_config, args.force_migrations, args.configs_gone];
+            let key = format!("change undo {:?} {:?} {overrides:?}", args.id, args.plugins);
+            Some((key, &mut args.flow))
         }
         Command::Config(ConfigCommand::Undo(args)) => {
             let key = format!("config undo {:?}", args.to);

@@ -67,7 +67,7 @@ impl Request {
             effect,
             changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
             is_watched: effect == Effect::Changes && line.compares_traffic(),
-            is_undo: line.verb == "undo",
+            is_undo: line.noun == "undo" || line.verb == "undo",
         }))
     }
 }
@@ -130,7 +130,7 @@ impl<'a> CommandLine<'a> {
             // `kctl node …` only adopts or repairs what exists.
             ("node", _) => false,
             // An undo must not wait for a measurement.
-            (_, "undo") => false,
+            ("undo", _) | (_, "undo") => false,
             _ => !self.has_option("no_traffic_check"),
         }
     }

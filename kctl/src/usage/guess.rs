@@ -20,6 +20,8 @@ use super::{list_commands, path_of};
 const MAX_SUGGESTIONS: usize = 3;
 /// The longest name of a command, such as `auth token create`.
 const MAX_WORDS: usize = 3;
+/// At the top level these take the id of a change, and after `plugin` a name.
+const CHANGE_VERBS: [&str; 2] = ["history", "undo"];
 
 #[derive(Debug)]
 pub enum Guess {
@@ -33,6 +35,10 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
     match error.kind() {
         // The word after the valid part of the path is the unknown one.
         ErrorKind::InvalidSubcommand => guess_command(root, line, command_path.len() + 1),
+        ErrorKind::ValueValidation | ErrorKind::UnknownArgument if has_name_for_change(line) => {
+            let mistake = "kctl expects the id of a change here, as kctl history lists them";
+            choose_candidate(root, mistake, &list_candidates(root, line, 1))
+        }
         ErrorKind::UnknownArgument => {
             guess_arguments(root, line, &command_path, &find_rejected(error)?)
         }
@@ -45,6 +51,16 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
     }
 }
 
+/// Whether a name stands in place of the id of a change, as in `undo my-plugin`.
+fn has_name_for_change(line: &Line) -> bool {
+    match line.words.as_slice() {
+        [verb, operand, ..] => {
+            CHANGE_VERBS.contains(&verb.as_str()) && operand.contains(char::is_alphabetic)
+        }
+        _ => false,
+    }
+}
+
 /// For a line whose first `count` words name no command.
 fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     let typed = line.words.get(..count)?.join(" ");
@@ -53,15 +69,18 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
         return Some(Guess::Advise(format!("{mistake}\n  {advice}")));
     }
 
-    let candidates = list_candidates(root, line, count);
-    let fitting = select_fitting(root, &candidates);
+    choose_candidate(root, &mistake, &list_candidates(root, line, count))
+}
+
+fn choose_candidate(root: &Command, mistake: &str, candidates: &[Line]) -> Option<Guess> {
+    let fitting = select_fitting(root, candidates);
     if let [(Fit::Exact, only)] = fitting.as_slice()
         && READ_ONLY_VERBS.contains(&only.find_command(root).get_name())
     {
         return Some(Guess::Run(only.clone()));
     }
     if !fitting.is_empty() {
-        return advise(root, &mistake, &fitting);
+        return advise(root, mistake, &fitting);
     }
 
     // No candidate takes the arguments, so suggest the help of the likeliest one.
@@ -73,7 +92,7 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
         words,
         rest: vec!["-h".to_owned()],
     };
-    advise(root, &mistake, &[(Fit::Repaired, help)])
+    advise(root, mistake, &[(Fit::Repaired, help)])
 }
 
 /// Says what to use instead, if the line asks for something that kctl lacks, such as `repo add`.
@@ -163,6 +182,7 @@ fn prefer_top_level_commands(mut paths: Vec<Vec<&str>>) -> Vec<Vec<&str>> {
         .filter(|path| path.len() == 1)
         .flatten()
         .copied()
+        .filter(|verb| !CHANGE_VERBS.contains(verb))
         .collect();
     paths.retain(|path| !matches!(path.as_slice(), [_, verb] if top_level_verbs.contains(verb)));
     paths

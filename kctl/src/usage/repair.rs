@@ -44,6 +44,9 @@ fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
         // clap's answers to `--version 1.2` and to `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => vec![move_version(command, &line)?],
         ErrorKind::UnknownArgument => replace_argument(command, &line, &find_rejected(&error)?)?,
+        ErrorKind::ValueValidation => {
+            replace_argument(command, &line, &find_invalid_operand(&error)?)?
+        }
         _ => return None,
     };
     variants
@@ -54,6 +57,16 @@ fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
 /// The argument that clap did not expect.
 pub fn find_rejected(error: &clap::Error) -> Option<String> {
     error.get(ContextKind::InvalidArg).map(ToString::to_string)
+}
+
+/// The value that a parser has rejected, unless it belongs to an option.
+fn find_invalid_operand(error: &clap::Error) -> Option<String> {
+    if find_rejected(error)?.starts_with('-') {
+        return None;
+    }
+    error
+        .get(ContextKind::InvalidValue)
+        .map(ToString::to_string)
 }
 
 /// Helm's `NAME --version 1.2` is `NAME@1.2`. As typed, it would print kctl's version and succeed.

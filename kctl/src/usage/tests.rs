@@ -72,6 +72,7 @@ fn a_clear_guess_that_only_reads_runs() {
         ("config get-contexts", "context list"),
         ("whoami", "auth whoami"),
         ("ping", "status"),
+        ("history a", "plugin history a"),
     ] {
         match guess_for(typed) {
             Some(Guess::Run(line)) => assert_eq!(line.to_string(), format!("kctl {meant}")),
@@ -87,7 +88,11 @@ fn any_other_guess_names_the_command_first() {
         ("install ./a --nonsense", "plugin install -h"),
         ("plugin uninstall a --all", "plugin remove a --all-nodes"),
         ("delete plugin a", "plugin remove a"),
-        ("rollback", "plugin undo …"),
+        ("rollback", "undo"),
+        ("rollback a", "plugin undo a"),
+        ("undo a", "plugin undo a"),
+        ("undo a --all-nodes", "plugin undo a --all-nodes"),
+        ("undo config", "config undo"),
         ("plugin rollback a 2", "plugin undo a --to 2"),
         ("sync -s kong.yaml", "apply --file kong.yaml"),
         ("gateway sync kong.yaml", "apply --file kong.yaml"),
@@ -130,6 +135,7 @@ fn misspellings_and_the_version_are_left_to_the_parser() {
     for typed in [
         "plugin instal",
         "status --wach",
+        "undo 0",
         "--version",
         "plugin install --version",
     ] {

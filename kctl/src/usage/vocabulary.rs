@@ -37,7 +37,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("upload publish", "push"),
     ("find", "search"),
     ("log event tail", "logs"),
-    ("revision", "history"),
+    ("revision change", "history"),
     ("cordon freeze pause", "hold"),
     ("uncordon unfreeze resume", "unhold"),
     ("switch", "use"),

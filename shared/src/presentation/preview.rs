@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attention::{MAX_NAMED, join_names};
 use crate::codes::Code;
+use crate::operation::StepKind;
 use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
 
@@ -17,7 +18,12 @@ const MAX_COMMANDS: usize = 10;
 const INDENTED_LINE: &str = "\n             ";
 
 /// The plan of a removal, which the user sees before confirming it.
-pub fn describe_removal(full_preview: &RemovePreview) -> String {
+pub fn describe_removal(preview: &RemovePreview) -> String {
+    describe_removal_until(preview, StepKind::Purge.as_str())
+}
+
+/// Like [`describe_removal`], for a removal that may pause after `last_step`.
+pub fn describe_removal_until(full_preview: &RemovePreview, last_step: &str) -> String {
     let preview = &deduplicate(full_preview);
     let RemovePreview {
         plugin,
@@ -30,15 +36,21 @@ pub fn describe_removal(full_preview: &RemovePreview) -> String {
     let files = plural::count(files, "file");
     let detach = describe_detach(preview, &full_preview.entities);
 
-    format!(
-        "{plugin} {version} {}\n\
-         Removing will:\n  \
-         1 detach   {detach}\n  \
-         2 disable  drop it from `plugins` and reload {nodes}, waves {}\n  \
-         3 purge    delete {files} from {nodes} (the release stays in the store)\n",
-        describe_uses(preview),
-        preview.waves.join(",")
-    )
+    let waves = preview.waves.join(",");
+    let disable = format!("drop it from `plugins` and reload {nodes}, waves {waves}");
+
+    let uses = describe_uses(preview);
+    let mut text = format!("{plugin} {version} {uses}\nRemoving will:\n");
+    for (number, step, work) in [
+        (1, StepKind::Detach, detach),
+        (2, StepKind::Disable, disable),
+    ] {
+        text += &format!("  {number} {:8} {work}\n", step.as_str());
+        if step.as_str() == last_step {
+            return text + "It pauses there and keeps the files; you can continue or undo it.\n";
+        }
+    }
+    text + &format!("  3 purge    delete {files} from {nodes} (the release stays in the store)\n")
 }
 
 /// Says who deletes the plugin's configurations: kctl or the user.

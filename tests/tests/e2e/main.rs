@@ -8,6 +8,7 @@ mod cli;
 mod crate_layers;
 mod dashboard;
 mod faults;
+mod history;
 mod kong_setups;
 mod members;
 mod nodes;

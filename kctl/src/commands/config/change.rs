@@ -13,7 +13,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
-use crate::progress::show_warnings;
+use crate::progress::{show_plan, show_warnings};
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
@@ -68,6 +68,10 @@ pub(crate) async fn confirm_and_apply(
     };
     let report = DiffOutput::new(comparison, files);
     show_warnings(flow.progress, &report.warnings);
+    // A command with files has shown its whole plan.
+    if !wants_preview && files.is_none() && accepted.revision != follow::NO_NEW_REVISION {
+        show_plan(flow.progress, &report.render_changes());
+    }
     follow::wait_and_print(ctx, &request.group, accepted.revision, report, flow).await
 }
 

@@ -4,6 +4,7 @@
 
 mod assignments;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
@@ -22,6 +23,8 @@ use crate::cli::{ConfigIdsArgs, ConfigSetArgs, FlowArgs, ScopeArgs, WatchArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::output::replace_controls;
+use crate::progress::show_warnings;
 use assignments::EditedValues;
 pub use assignments::{apply_assignments, remove_field};
 
@@ -29,6 +32,9 @@ pub use assignments::{apply_assignments, remove_field};
 pub(crate) async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let new = build_empty_config(&args.plugin, &args.scope);
     let existing = find_in_scope(ctx, &args.group.group, &args.plugin, &args.scope).await?;
+    if existing.is_none() && args.enabled == Some(false) {
+        warn_of_enabled_configs(ctx, &args).await?;
+    }
     let mut config = existing.and_then(|view| view.config).unwrap_or(new);
 
     let assignments = strip_config_prefix(ctx, &args, &config).await?;
@@ -48,6 +54,32 @@ pub(crate) async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
     apply_request(ctx, request, &args.flow, args.watch).await
+}
+
+/// A new, disabled configuration turns nothing off, because Kong ignores it.
+async fn warn_of_enabled_configs(ctx: &CommandContext, args: &ConfigSetArgs) -> Outcome {
+    let plugin = &args.plugin;
+    let group = &args.group.group;
+    let scopes: Vec<_> = fetch_configs(ctx, group, Secrets::Masked, None)
+        .await?
+        .into_iter()
+        .filter_map(|view| view.config)
+        .filter(|config| config.plugin == *plugin && config.enabled != Some(false))
+        .map(|config| replace_controls(&describe_scope(&config)))
+        .collect();
+    if scopes.is_empty() {
+        return Ok(());
+    }
+    let warning = format!(
+        "this creates a new, disabled configuration, and {plugin} stays on ({}). \
+         Repeat the command with each of these scopes; to see them: {}",
+        join_names(&scopes),
+        SuggestedCommand::new("config list")
+            .arg(plugin)
+            .group(group)
+    );
+    show_warnings(args.flow.progress, [&warning]);
+    Ok(())
 }
 
 async fn apply_request(

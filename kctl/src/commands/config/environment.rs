@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::declarative;
 use kctl_kong_config::secret::{MASK, mask};
-use kctl_shared::proto::v1::ConfigComparison;
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -48,6 +48,11 @@ impl EnvValues {
         values
     }
 
+    /// For a command that reads no files: the values of all `DECK_` variables.
+    pub fn without_files() -> Self {
+        Self::new([])
+    }
+
     /// Adds every scalar inside `value`.
     fn add_scalars(&mut self, value: &Value) {
         match value {
@@ -60,14 +65,17 @@ impl EnvValues {
     }
 
     pub fn mask(&self, comparison: &mut ConfigComparison) {
-        if self.0.is_empty() {
-            return;
-        }
         for problem in &mut comparison.problems {
             problem.message = self.mask_text(&problem.message);
         }
+        self.mask_changes(&mut comparison.changes);
+    }
 
-        for change in &mut comparison.changes {
+    pub fn mask_changes(&self, changes: &mut [ConfigChange]) {
+        if self.0.is_empty() {
+            return;
+        }
+        for change in changes {
             change.scope = self.mask_text(&change.scope);
             change.instance_name = self.mask_text(&change.instance_name);
             for field in &mut change.fields {

@@ -8,7 +8,9 @@
 
 use std::time::Duration;
 
-use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
+use kctl_shared::proto::v1::{
+    ConfigHistoryRequest, ConfigRevisionView, ErrorView, GetChangeRequest,
+};
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
@@ -16,8 +18,9 @@ use super::environment::EnvValues;
 use super::inline_json::inline_json;
 use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
-use crate::client::ConfigApi;
+use crate::client::{ChangeApi, ConfigApi};
 use crate::command_context::CommandContext;
+use crate::commands::change::text::suggest_undo;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, plain_note};
 use crate::progress::{WaitThrottle, show_warnings};
@@ -28,7 +31,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_DIVISOR: u32 = 60;
 
 /// The revision number with which the leader says that nothing had to be changed.
-const NO_NEW_REVISION: u32 = 0;
+pub const NO_NEW_REVISION: u32 = 0;
 
 /// Waits until Kong has the revision and its watch is over, and prints the result.
 pub(crate) async fn wait_and_print(
@@ -53,7 +56,15 @@ pub(crate) async fn wait_and_print(
         });
     }
 
-    let revisions = wait_for_newest_revision(ctx, group, flow).await?;
+    let revisions = tokio::select! {
+        revisions = wait_for_newest_revision(ctx, group, flow) => revisions?,
+        // With --local, the embedded daemons handle Ctrl-C.
+        _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
+            let history = SuggestedCommand::new("config history").group(group);
+            note!("\nno longer watching; revision {revision} is written, and goes on: {history}");
+            return Err(CliError::Interrupted);
+        }
+    };
     let newest = revisions.last().cloned().unwrap_or_default();
     let own_revision = revisions
         .into_iter()
@@ -72,10 +83,33 @@ pub(crate) async fn wait_and_print(
         return Err(CliError::OperationFailed);
     }
 
+    let undo = find_undo(ctx, group, &own_revision, &newest).await;
     ctx.printer.print_report(&inline_json(&report), &name, || {
-        describe_result(revision, &own_revision, &newest, group)
+        describe_result(revision, &own_revision, &newest, undo)
     })?;
     ensure_none_rejected(&newest, &report.masked_values)
+}
+
+/// The command that takes the revision back. `None` if the leader would reject it.
+async fn find_undo(
+    ctx: &CommandContext,
+    group: &str,
+    own_revision: &ConfigRevisionView,
+    newest: &ConfigRevisionView,
+) -> Option<SuggestedCommand> {
+    // A cluster with older members records no changes, and can only undo its newest revision.
+    if own_revision.change == 0 {
+        let is_undoable = own_revision.number == newest.number && own_revision.undo_to.is_none();
+        return is_undoable.then(|| SuggestedCommand::new("config undo").group(group));
+    }
+    let request = GetChangeRequest {
+        group: group.to_owned(),
+        id: own_revision.change,
+        brief: true,
+    };
+    // An error here must not hide that Kong has the revision.
+    let details = ctx.client.unary(ChangeApi::get, request).await.ok()?;
+    suggest_undo(&details.change?)
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.
@@ -178,6 +212,9 @@ fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> Config
     for problem in &mut revision.refused {
         problem.message = values.mask_text(&problem.message);
     }
+    for line in &mut revision.what {
+        *line = values.mask_text(line);
+    }
     revision.checked = values.mask_text(&revision.checked);
     revision
 }
@@ -188,7 +225,7 @@ fn describe_result(
     revision: u32,
     own_revision: &ConfigRevisionView,
     newest: &ConfigRevisionView,
-    group: &str,
+    undo: Option<SuggestedCommand>,
 ) -> String {
     // `worse` means that clients are served worse, but in a way that may be intended.
     let mark = if newest.refused.is_empty() && !own_revision.worse {
@@ -205,13 +242,12 @@ fn describe_result(
     } else {
         "not checked (a member runs an older kctl)"
     };
-    let undo = format!(
-        "   undo: {}",
-        SuggestedCommand::new("config undo").group(group)
-    );
+    let undo = undo
+        .map(|command| format!("   undo: {command}"))
+        .unwrap_or_default();
     format!(
         "{mark} Kong has revision {revision}: {}.{undo}\n  Traffic: {traffic}.\n",
-        newest.summary
+        own_revision.summary
     )
 }
 
@@ -223,7 +259,10 @@ fn describe_harm(
     group: &str,
 ) -> String {
     let number = own_revision.number;
-    let undo = SuggestedCommand::new("config undo").group(group);
+    let undo = match own_revision.change {
+        0 => SuggestedCommand::new("config undo").group(group),
+        change => SuggestedCommand::new("undo").arg(change).group(group),
+    };
     let history = SuggestedCommand::new("config history").group(group);
     let restores_previous_revision = newest.undo_to == Some(number - 1);
     let was_undone = restores_previous_revision && newest.refused.is_empty();

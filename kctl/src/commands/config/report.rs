@@ -22,6 +22,7 @@ use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::adapt_suggestions;
+pub use text::{describe_change, join_lines};
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -152,9 +153,7 @@ impl DiffOutput {
 /// Values from the environment may be secrets, so the output hides them unless the user asks.
 fn choose_masked_values(files: Option<&Files>) -> EnvValues {
     let Some(files) = files else {
-        // This still masks something: `new` always adds the values of all `DECK_` variables.
-        let used_in_files = [];
-        return EnvValues::new(used_in_files);
+        return EnvValues::without_files();
     };
     if files.show_env_values {
         // This is empty, and masks nothing.

@@ -2,14 +2,14 @@
 
 use kctl_shared::proto::v1::UndoConfigsRequest;
 
-use super::follow::wait_and_print;
+use super::follow::{NO_NEW_REVISION, wait_and_print};
 use super::report::DiffOutput;
 use crate::cli::ConfigUndoArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
-use crate::progress::show_warnings;
+use crate::progress::{show_plan, show_warnings};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
@@ -22,6 +22,9 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
     show_warnings(args.flow.progress, &report.warnings);
+    if accepted.revision != NO_NEW_REVISION {
+        show_plan(args.flow.progress, &report.render_changes());
+    }
     wait_and_print(
         ctx,
         &args.group.group,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_names;
-use kctl_shared::operation::Phase;
+use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationView};
 use serde_json::json;
@@ -29,7 +29,8 @@ type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> Str
 /// operations to their end. Fails if one of them fails.
 ///
 /// `accepted.operations` has the leader's answer for each of `plugins`, in the same order. If many
-/// plugins succeed, one summary from `describe_many` replaces the texts of `describe_success`.
+/// installs or several removals succeed, one summary from `describe_many` replaces the texts of
+/// `describe_success`.
 pub(crate) async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
@@ -108,7 +109,10 @@ fn describe_operations(
 
     // A summary would hide that an operation has left nodes out.
     let has_left_nodes_out = successes.iter().any(|(view, _)| view.partial);
-    if is_many(successes.len()) && !has_left_nodes_out {
+    // The summary of removals has one command that undoes them all.
+    let are_removals =
+        matches!(&successes[..], [(view, _), _, ..] if view.kind == OperationKind::Remove);
+    if (are_removals || is_many(successes.len())) && !has_left_nodes_out {
         return text + &describe_many(&successes);
     }
     for (view, note) in successes {
@@ -156,7 +160,8 @@ fn print_plan(
                     continue;
                 };
                 if let Some(preview) = &answer.preview {
-                    text += &preview::describe_removal(preview);
+                    text +=
+                        &preview::describe_removal_until(preview, summary::find_last_step(view));
                 }
                 text += &operation::describe(&ctx.printer, view);
                 text += &summary::indent_note(&answer.note);

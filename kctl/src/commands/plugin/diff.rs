@@ -31,7 +31,7 @@ pub struct PluginDiff {
     pub files: Vec<FileChange>,
     pub fields: Vec<FieldChange>,
     /// Why `fields` may be incomplete.
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// One side of the comparison.

@@ -61,7 +61,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
     if needs_confirmation {
-        confirm(ctx, &requests, step, args.flow.progress).await?;
+        confirm(ctx, &requests, args.flow.progress).await?;
     }
 
     if let [request] = &requests[..] {
@@ -158,18 +158,24 @@ fn describe_removal(
     result + &summary::describe_details(&[(view, note)])
 }
 
-/// The result of many removals.
+/// The result of several removals.
 fn describe_removals(target: &TargetArgs, removals: &[Success<'_>]) -> String {
     let names: Vec<_> = removals
         .iter()
         .map(|(view, _)| view.plugins.join(" "))
         .collect();
+    // A cluster with older members records no changes, and cannot undo several plugins at once.
+    let (label, operands) = if removals.iter().all(|(view, _)| view.change != 0) {
+        ("undo", names.join(" "))
+    } else {
+        ("undo, one plugin at a time", names[0].clone())
+    };
     format!(
-        "✔ removed {}: {}.\n{}  undo, one plugin at a time: {}\n",
+        "✔ removed {}: {}.\n{}  {label}: {}\n",
         plural::count(names.len(), "plugin"),
         join_names(&names),
         summary::describe_details(removals),
-        target.add_to(SuggestedCommand::new("plugin undo").arg(&names[0]))
+        target.add_to(SuggestedCommand::new("plugin undo").arg(operands))
     )
 }
 
@@ -186,7 +192,8 @@ fn print_dry_run(
     ctx.printer
         .print_report(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
-            preview::describe_removal(preview) + &steps.unwrap_or_default()
+            let last_step = operation.map(summary::find_last_step).unwrap_or_default();
+            preview::describe_removal_until(preview, last_step) + &steps.unwrap_or_default()
         })
 }
 
@@ -194,7 +201,6 @@ fn print_dry_run(
 async fn confirm(
     ctx: &CommandContext,
     requests: &[RemoveRequest],
-    step: RemoveStep,
     style: ProgressStyle,
 ) -> Outcome {
     for request in requests {
@@ -202,15 +208,8 @@ async fn confirm(
         write!(
             io::stderr(),
             "{}",
-            fold(&preview::describe_removal(&preview))
+            fold(&preview::describe_removal_until(&preview, &request.step))
         )?;
-        if step != RemoveStep::Purge {
-            writeln!(
-                io::stderr(),
-                "It pauses after {}; from there you can continue or undo it.",
-                request.step
-            )?;
-        }
     }
     let names: Vec<&str> = requests.iter().map(|r| r.plugin.as_str()).collect();
     let what = if names.len() == 1 {

@@ -180,13 +180,16 @@ pub fn indent_note(note: &str) -> String {
     }
 }
 
+/// The step after which a removal pauses; empty if it runs to its end.
+pub fn find_last_step(view: &OperationView) -> &str {
+    view.policy
+        .as_ref()
+        .map_or("", |policy| policy.stop_after.as_str())
+}
+
 /// The state of a removal that stopped after `--step`, and the commands that continue or abort it.
 pub fn describe_stopped_removal(view: &OperationView) -> String {
-    let step = view
-        .policy
-        .as_ref()
-        .map(|p| p.stop_after.as_str())
-        .unwrap_or_default();
+    let step = find_last_step(view);
     format!(
         "⏸ {step} is done and {} stays as it is (operation {id}).\n  \
          continue: kctl operation resume {id}, or roll back: kctl operation abort {id}\n",

@@ -1,23 +1,27 @@
-//! `kctl plugin undo`: returns a plugin to an earlier revision.
+//! `kctl plugin undo`: returns plugins to an earlier revision.
 
 use kctl_shared::evidence::describe_migrations_left;
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView, UndoRequest};
+use kctl_shared::proto::v1::{
+    ChangeStepRequest, OperationAccepted, OperationView, StartChangeRequest, UndoRequest,
+};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
 use super::summary::{describe_duration, describe_traffic_check, indent_note};
 use crate::cli::UndoArgs;
-use crate::client::PluginApi;
+use crate::client::{ChangeApi, PluginApi};
 use crate::command_context::CommandContext;
+use crate::commands::change::explain_old_members;
+use crate::commands::change::undo::show_and_finish;
 use crate::fail::Outcome;
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(
         &args.target,
         &SuggestedCommand::new("plugin undo")
-            .arg(&args.name)
+            .arg(args.names().join(" "))
             .all_nodes()
             .to_string(),
     )?;
@@ -40,6 +44,9 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         dry_run: args.flow.dry_run,
     };
 
+    if !args.more_names.is_empty() {
+        return undo_several(ctx, &args, request).await;
+    }
     let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
     if let Some(aborted) = find_aborted_operation(&accepted)
@@ -54,6 +61,35 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         describe_undo(&args.name, view, &note)
     })
     .await
+}
+
+/// Starts one change that has `request` for each of the plugins.
+async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+    let undos = args
+        .names()
+        .into_iter()
+        .map(|plugin| UndoRequest {
+            plugin,
+            ..request.clone()
+        })
+        .collect();
+    let start = StartChangeRequest {
+        request_id: request.request_id,
+        group: request.group,
+        reason: request.reason,
+        steps: vec![ChangeStepRequest {
+            undos,
+            ..ChangeStepRequest::default()
+        }],
+        intent: String::new(),
+        dry_run: request.dry_run,
+    };
+    let first = SuggestedCommand::new("plugin undo").arg(&args.name);
+    let alternative = format!("{}, and then the next plugin", args.target.add_to(first));
+    let answer = ctx.client.unary(ChangeApi::start, start).await;
+    let details =
+        explain_old_members(ctx, answer, "an undo of several plugins", &alternative).await?;
+    show_and_finish(ctx, details, &args.flow).await
 }
 
 /// If a running operation harms clients, the leader aborts it instead of starting an undo, and

@@ -30,11 +30,13 @@ const TOP_LEVEL_COMMANDS: &[&str] = &[
     "doctor",
     "explain",
     "group",
+    "history",
     "manual",
     "node",
     "operation",
     "plugin",
     "status",
+    "undo",
     "version",
 ];
 const OTHER_PROGRAMS: &[&str] = &["kubectl", "systemctl"];

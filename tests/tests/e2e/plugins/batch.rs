@@ -91,11 +91,11 @@ fn a_batch_reloads_each_node_once() {
     let before = reload_counts(&cluster);
     let output = cluster.kctl(&["plugin", "remove", "alpha", "beta", "--all-nodes", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.stdout.contains("✔ removed 2 plugins: alpha, beta."),
+        "{output:?}"
+    );
     for name in ["alpha", "beta"] {
-        assert!(
-            output.stdout.contains(&format!("✔ removed {name}")),
-            "{output:?}"
-        );
         for node in &cluster.nodes() {
             assert!(cluster.plugin_files(node, name).is_empty());
         }

@@ -91,7 +91,7 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     let stdout = set_header(cluster, "x-denies", &[]).ok();
     assert!(stdout.starts_with('▲'), "{stdout}");
     assert!(stdout.contains("were 4xx"), "{stdout}");
-    assert!(stdout.contains("kctl config undo"), "{stdout}");
+    assert!(stdout.contains("undo: kctl undo "), "{stdout}");
 
     let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
     assert!(stdout.starts_with('✔'), "{stdout}");

@@ -261,6 +261,12 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     assert_contains(&local_kong.kctl(&undo).ok(), "✔ moody is 1.0.0 again");
     assert_eq!(revisions(&local_kong).len(), before + 1);
     wait_for_version(&local_kong, Some("1.0.0"));
+
+    // The same for the undo of a whole change, which removes the plugin again.
+    let undo = ["undo", "--yes"];
+    kill_when_logged(&local_kong, &undo, "trying a scratch Kong without");
+    assert_contains(&local_kong.kctl(&undo).ok(), "moody 1.0.0 removed");
+    assert_eq!(revisions(&local_kong).len(), before + 2);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use kctl_shared::proto::v1::ConfigChange;
 use super::DiffOutput;
 use crate::commands::config::plugin_diff::{DroppedValue, Install, Removal};
 use crate::commands::config::problem::ProblemOutput;
-use crate::output::{adapt_suggestions, fold, group_by_key, is_many};
+use crate::output::{adapt_suggestions, fold, group_by_key, is_many, replace_controls};
 
 impl DiffOutput {
     pub fn render(&self) -> String {
@@ -41,6 +41,16 @@ impl DiffOutput {
         }
         lines.extend(self.removals.iter().map(describe_removal));
         self.render_with_summary(lines)
+    }
+
+    /// Only the changed configurations, with their fields and values.
+    pub fn render_changes(&self) -> String {
+        let changes: Vec<_> = self.changes.iter().collect();
+        fold(&join_lines(&list_examples(
+            &changes,
+            describe_change,
+            "configurations",
+        )))
     }
 
     fn render_with_summary(&self, mut lines: Vec<String>) -> String {
@@ -174,12 +184,11 @@ fn is_notable(install: &Install) -> bool {
     drops_values || changes_priority || rejects_present_values || install.is_downgrade()
 }
 
-/// Replaces control characters, so that a name or value can neither forge a line nor steer a
-/// terminal.
-pub(super) fn join_lines(lines: &[String]) -> String {
+/// Joins lines that may have users' text.
+pub fn join_lines(lines: &[String]) -> String {
     lines
         .iter()
-        .map(|line| line.replace(char::is_control, "\u{fffd}") + "\n")
+        .map(|line| replace_controls(line) + "\n")
         .collect()
 }
 
@@ -263,7 +272,7 @@ fn describe_removal(removal: &Removal) -> String {
     )
 }
 
-fn describe_change(change: &ConfigChange) -> Vec<String> {
+pub fn describe_change(change: &ConfigChange) -> Vec<String> {
     let sign = match Action::parse(&change.action) {
         Some(Action::Create) => '+',
         Some(Action::Delete) => '-',

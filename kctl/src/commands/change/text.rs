@@ -1,0 +1,112 @@
+//! Words the parts of a change that several commands show.
+
+use kctl_shared::change::{ChangeOutcome, ChangeStepState};
+use kctl_shared::proto::v1::ChangeView;
+use kctl_shared::suggestion::SuggestedCommand;
+
+use crate::output::{Table, format_time, replace_controls};
+
+/// A row of a history names this many releases and configurations, unless the format is wide.
+const LINES_IN_ROW: usize = 3;
+/// One long cell would widen all rows.
+const MAX_CELL_CHARS: usize = 56;
+
+pub fn describe_outcome(change: &ChangeView) -> String {
+    let mark = match ChangeOutcome::parse(&change.outcome) {
+        Some(ChangeOutcome::Running) => "◐",
+        Some(ChangeOutcome::Succeeded) => "✔",
+        Some(ChangeOutcome::Partial) => "▲",
+        Some(ChangeOutcome::Failed) => "✖",
+        Some(ChangeOutcome::Undone) => "↺",
+        None => "?",
+    };
+    format!("{mark} {}", change.outcome)
+}
+
+pub fn describe_step_state(state: &str) -> String {
+    let mark = match ChangeStepState::parse(state) {
+        Some(ChangeStepState::Pending) => "○",
+        Some(ChangeStepState::Running) => "◐",
+        Some(ChangeStepState::Succeeded) => "✔",
+        Some(ChangeStepState::Partial) => "▲",
+        Some(ChangeStepState::Failed) => "✖",
+        Some(ChangeStepState::Skipped) => "–",
+        None => "?",
+    };
+    format!("{mark} {state}")
+}
+
+/// For example `change 7: apply by ana at 2026-05-04T10:00:00Z "CHG-12"`.
+pub fn describe_origin(change: &ChangeView) -> String {
+    let mut text = format!("change {}: {}", change.id, change.kind);
+    if !change.author.is_empty() {
+        text += &format!(" by {}", change.author);
+    }
+    text += &format!(" at {}", format_time(change.created_at.as_ref()));
+    if !change.reason.is_empty() {
+        text += &format!(" \"{}\"", change.reason);
+    }
+    text
+}
+
+/// `None` if the leader would reject the undo.
+pub fn suggest_undo(change: &ChangeView) -> Option<SuggestedCommand> {
+    change.undoable.then(|| {
+        SuggestedCommand::new("undo")
+            .arg(change.id)
+            .group(&change.group)
+    })
+}
+
+pub fn indent(line: impl AsRef<str>) -> String {
+    format!("    {}", line.as_ref())
+}
+
+/// Lays out one entry of a history: `cells`, then `what` with a row for each line, then `reason`.
+pub fn build_rows(cells: &[String], mut what: Vec<String>, reason: &str, wide: bool) -> Table {
+    // The count takes a line too, so it never stands for only one.
+    if !wide && what.len() > LINES_IN_ROW + 1 {
+        let hidden = what.split_off(LINES_IN_ROW);
+        what.push(format!("and {} more", hidden.len()));
+    }
+    let mut lines = what.into_iter();
+    let mut first_row = cells.to_vec();
+    first_row.extend([lines.next().unwrap_or_default(), reason.to_owned()]);
+
+    let mut rows = vec![first_row];
+    for line in lines {
+        let mut row = vec![String::new(); cells.len()];
+        row.push(line);
+        rows.push(row);
+    }
+    for cell in rows.iter_mut().flatten() {
+        *cell = replace_controls(cell);
+        if !wide && let Some((end, _)) = cell.char_indices().nth(MAX_CELL_CHARS) {
+            cell.replace_range(end.., "…");
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_wide_entry_has_all_lines_in_full() {
+        let what = vec!["é".repeat(100); 9];
+        let narrow = build_rows(&["7".into()], what.clone(), "", false);
+        assert_eq!(narrow[0][1], "é".repeat(MAX_CELL_CHARS) + "…");
+        assert_eq!(narrow[3], ["", "and 6 more"]);
+
+        let wide = build_rows(&["7".into()], what.clone(), "", true);
+        assert_eq!(wide[8][1], what[8]);
+    }
+
+    #[test]
+    fn no_cell_has_control_characters() {
+        let text = "a\x1b[2J\nb";
+        let rows = build_rows(&[text.into()], vec![text.into()], text, true);
+        assert_eq!(rows[0], ["a\u{fffd}[2J\u{fffd}b"; 3]);
+    }
+}

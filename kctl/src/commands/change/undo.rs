@@ -1,0 +1,161 @@
+//! `kctl undo`: takes a whole change back, and keeps later ones.
+
+use std::io::{self, IsTerminal as _};
+
+use kctl_shared::proto::v1::{ChangeDetails, UndoChangeRequest};
+use kctl_shared::suggestion::SuggestedCommand;
+
+use super::explain_old_members;
+use super::follow::{Followed, ensure_succeeded, follow};
+use super::masking::mask_change;
+use super::plan::Plan;
+use super::text::suggest_undo;
+use crate::cli::{ChangeUndoArgs, FlowArgs};
+use crate::client::ChangeApi;
+use crate::command_context::CommandContext;
+use crate::commands::config::environment::EnvValues;
+use crate::commands::config::report::join_lines;
+use crate::commands::plugin::change::choose_request_id;
+use crate::confirmation;
+use crate::fail::Outcome;
+use crate::output::{adapt_suggestions, fold, merge_facts};
+use crate::progress::{show_plan, show_warnings};
+
+pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
+    let flow = &args.flow;
+    let mut request = UndoChangeRequest {
+        request_id: choose_request_id(&flow.request_id)?,
+        group: args.group.clone(),
+        // Zero asks for the newest change.
+        id: args.id.unwrap_or_default(),
+        plugins: args.plugins.clone(),
+        reason: flow.reason.clone(),
+        dry_run: flow.dry_run,
+        force_config: args.force_config,
+        force_migrations: args.force_migrations,
+        configs_gone: args.configs_gone,
+    };
+    if !needs_confirmation(&args) {
+        return show_and_finish(ctx, send(ctx, request).await?, flow).await;
+    }
+
+    // Another change may become the newest while the user reads the plan.
+    request.id = confirm(ctx, &request, flow).await?;
+    finish(ctx, &Plan::new(send(ctx, request).await?), flow).await
+}
+
+/// Without a terminal an id is consent enough, so that a fix from the status runs as printed.
+fn needs_confirmation(args: &ChangeUndoArgs) -> bool {
+    if args.flow.yes || args.flow.dry_run {
+        return false;
+    }
+    args.id.is_none() || io::stdin().is_terminal()
+}
+
+/// Shows the plan and asks. Returns the id of the change that the user has agreed to undo.
+async fn confirm(
+    ctx: &CommandContext,
+    request: &UndoChangeRequest,
+    flow: &FlowArgs,
+) -> Outcome<u32> {
+    confirmation::ensure_terminal("an undo without an id")?;
+    let dry_run = UndoChangeRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let plan = Plan::new(send(ctx, dry_run).await?);
+    eprint!("{}", plan.render());
+    show_warnings(flow.progress, &plan.warnings);
+    let is_retry = plan.change.id != 0;
+    if !is_retry {
+        confirmation::require_typed_word("yes", "yes")?;
+    }
+    Ok(plan.change.undoes)
+}
+
+async fn send(ctx: &CommandContext, request: UndoChangeRequest) -> Outcome<ChangeDetails> {
+    let group = &request.group;
+    let alternative = format!(
+        "{}; or {}",
+        SuggestedCommand::new("plugin undo")
+            .arg("NAME")
+            .all_nodes()
+            .group(group),
+        SuggestedCommand::new("config undo").group(group)
+    );
+    let answer = ctx.client.unary(ChangeApi::undo, request).await;
+    Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
+}
+
+/// Ends an undo whose plan the user has not seen yet.
+pub(crate) async fn show_and_finish(
+    ctx: &CommandContext,
+    details: ChangeDetails,
+    flow: &FlowArgs,
+) -> Outcome {
+    let plan = Plan::new(details);
+    if !flow.dry_run {
+        show_plan(flow.progress, &plan.render());
+    }
+    finish(ctx, &plan, flow).await
+}
+
+/// Prints the plan of a dry run, the id with `--detach`, or follows the undo to its end.
+async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> Outcome {
+    show_warnings(flow.progress, &plan.warnings);
+    let id = plan.change.id.to_string();
+    if flow.dry_run || flow.detach {
+        let text = if flow.dry_run {
+            plan.render()
+        } else {
+            format!("{id}\n")
+        };
+        return ctx
+            .printer
+            .print_data(&plan.to_json(&plan.change, &[]), &id, || text);
+    }
+
+    let mut followed = follow(ctx, &plan.change, flow).await?;
+    mask_change(&mut followed.change, &EnvValues::without_files());
+    // Scripts also get an undo that has failed.
+    if followed.change.error.is_none() || !ctx.printer.is_table() {
+        let document = plan.to_json(&followed.change, &followed.operations);
+        ctx.printer
+            .print_data(&document, &id, || describe_success(&followed))?;
+    }
+    ensure_succeeded(ctx, &followed)
+}
+
+fn describe_success(followed: &Followed) -> String {
+    let change = &followed.change;
+    let mut heading = match change.undoes {
+        0 => format!("✔ The undo is done (change {}).", change.id),
+        undone => format!(
+            "✔ The undo of change {undone} is done (change {}).",
+            change.id
+        ),
+    };
+    if let Some(undo) = suggest_undo(change) {
+        heading += &adapt_suggestions(&format!("   undo: {undo}"));
+    }
+    let checks = followed
+        .operations
+        .iter()
+        .filter(|view| !view.checked.is_empty())
+        .map(|view| {
+            (
+                format!("Traffic: {}.", view.checked),
+                view.plugins.join(" "),
+            )
+        });
+    let checks = merge_facts(checks, followed.operations.len());
+
+    let mut lines = vec![heading];
+    lines.extend(
+        change
+            .lines()
+            .chain(&checks)
+            .map(|line| format!("  {line}")),
+    );
+    fold(&join_lines(&lines))
+}

@@ -1,0 +1,96 @@
+//! Undoing changes of several steps or plugins.
+
+use kctl_tests::cluster::Cluster;
+use kctl_tests::kong_nodes::str_field;
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, until};
+use serde_json::json;
+
+use super::{assert_loaded, commit, config_in_kong, run, run_json};
+
+#[test]
+fn an_apply_that_replaces_a_plugin_is_undone_and_redone() {
+    let cluster = &Cluster::start(1, 1);
+    for name in ["former", "latter"] {
+        let configs = json!([{"name": name, "config": {"header": format!("x-{name}")}}]);
+        commit(cluster, &[(name, "1.0.0", "")], configs);
+        run(cluster, "apply -f kong.json --prune-plugins -y").ok();
+    }
+    let details = run(cluster, "history 2").ok();
+    assert_contains(&details, "file  + kong/plugins/latter/handler.lua");
+    assert_contains(&details, "config.header: \"x-latter\"");
+    assert_contains(&details, "- former, global");
+    assert_contains(&details, "undo: kctl undo 2\n");
+
+    let plan = run(cluster, "undo --dry-run").ok();
+    assert_contains(&plan, "1 return\n    former 1.0.0");
+    assert_contains(&plan, "Removing will:");
+    assert_eq!(run(cluster, "history -o name").ok(), "2\n1\n");
+
+    let undo = run_json(cluster, "undo 2");
+    assert_eq!(undo["undone"]["id"], 2);
+    assert_eq!(undo["change"]["outcome"], "succeeded");
+    assert_loaded(cluster, "latter", None);
+    assert_eq!(config_in_kong(cluster, "former")["header"], "x-former");
+    assert_eq!(run_json(cluster, "history 2")["outcome"], "undone");
+
+    run(cluster, "undo -y").ok();
+    assert_loaded(cluster, "former", None);
+    assert_eq!(config_in_kong(cluster, "latter")["header"], "x-latter");
+
+    run(cluster, "plugin prune former@1.0.0 -y --give-up-undo").ok();
+    assert_contains(&run(cluster, "history 1").ok(), "release 1.0.0 was pruned");
+}
+
+#[test]
+fn the_undo_of_a_paused_apply_aborts_it_and_writes_no_values() {
+    let cluster = &Cluster::start(1, 2);
+    commit(cluster, &[("gate", "1.0.0", "")], json!([]));
+    run(cluster, "apply -f kong.json -y").ok();
+    commit(cluster, &[("gate", "2.0.0", "")], json!([{"name": "gate"}]));
+    let apply = run(
+        cluster,
+        "apply -f kong.json -y --pause-after canary --timeout 1s",
+    );
+    assert_eq!(apply.code, exit_code::IN_PROGRESS, "{apply:?}");
+    let upgrade = until("the upgrade", || {
+        let operation = cluster.newest_operation();
+        (operation["kind"] == "upgrade").then_some(operation)
+    });
+    cluster.wait_for_reason(str_field(&upgrade, "id"), "CANARY_PAUSED");
+    assert_contains(&run(cluster, "history 2").ok(), "to do: write");
+
+    assert_eq!(run_json(cluster, "undo 2")["plan"][0]["kind"], "abort");
+    assert_loaded(cluster, "gate", Some("1.0.0"));
+    assert!(config_in_kong(cluster, "gate").is_null());
+    assert_contains(&run(cluster, "history 2").ok(), "missing: write");
+}
+
+#[test]
+fn several_removed_plugins_return_in_one_change() {
+    let cluster = &Cluster::start(1, 1);
+    commit(
+        cluster,
+        &[("aa", "1.0.0", ""), ("bb", "1.0.0", "")],
+        json!([]),
+    );
+    run(cluster, "apply -f kong.json -y").ok();
+    let plan = run(cluster, "plugin disable aa --all-nodes --dry-run").ok();
+    assert_contains(&plan, "keeps the files");
+    assert!(!plan.contains("3 purge"), "{plan}");
+
+    let undo = "kctl plugin undo aa bb --all-nodes";
+    assert_contains(
+        &run(cluster, "plugin remove aa bb --all-nodes -y").ok(),
+        undo,
+    );
+    assert_eq!(
+        run(cluster, &format!("{undo} --to 1")).code,
+        exit_code::USAGE
+    );
+    run(cluster, "plugin undo aa aa --all-nodes").fails_with("PLUGIN_TWICE");
+    run(cluster, undo).ok();
+    assert_loaded(cluster, "aa", Some("1.0.0"));
+    assert_loaded(cluster, "bb", Some("1.0.0"));
+    assert_eq!(run(cluster, "history -o name").ok(), "3\n2\n1\n");
+}

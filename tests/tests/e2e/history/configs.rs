@@ -1,0 +1,118 @@
+//! The history and the undo of configurations: later changes, secrets and bad input.
+
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::exit_code;
+use kctl_tests::kong_nodes::use_on_route;
+use kctl_tests::local_kong::LocalKong;
+use kctl_tests::output::assert_contains;
+use serde_json::json;
+
+use super::{commit, config_in_kong, run, run_json};
+
+#[test]
+fn an_undo_keeps_later_changes_or_names_the_conflict() {
+    let cluster = &Cluster::start(1, 1);
+    for (max_age, header) in [(1, "x-one"), (2, "x-two")] {
+        let configs = json!([
+            {"name": "cors", "config": {"max_age": max_age, "credentials": false}},
+            {"name": "gate", "config": {"header": header}},
+        ]);
+        commit(cluster, &[("gate", "1.0.0", "")], configs);
+        run(cluster, "apply -f kong.json -y").ok();
+    }
+    let set = run(cluster, "config set cors max_age=3 -y");
+    assert_contains(&set.stderr, "config.max_age: 2 → 3");
+    assert_contains(&set.ok(), "undo: kctl undo 3\n");
+    run(cluster, "config set cors credentials=true -y").ok();
+    for line in ["history", "config history", "audit --plugin cors"] {
+        assert_contains(&run(cluster, line).ok(), "cors, global: credentials");
+    }
+    assert_eq!(run(cluster, "history --plugin gate -o name").ok(), "2\n1\n");
+    let step = &run_json(cluster, "history 3")["steps"][0];
+    assert_eq!(step["configs"][0]["fields"][0]["old"], 2);
+
+    let conflict = run(cluster, "undo 2");
+    assert_eq!(conflict.code, exit_code::CONFLICT, "{conflict:?}");
+    assert_contains(&conflict.stderr, "UNDO_CONFLICT");
+    for hint in ["kctl undo 2 --plugin gate", "kctl undo 3"] {
+        assert_contains(&conflict.stderr, hint);
+        run(cluster, hint).ok();
+    }
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-one");
+    assert_eq!(config_in_kong(cluster, "cors")["max_age"], 2);
+
+    run(cluster, "undo 2").ok();
+    assert_eq!(config_in_kong(cluster, "cors")["max_age"], 1);
+    assert_eq!(config_in_kong(cluster, "cors")["credentials"], true);
+    run(cluster, "undo 2").fails_with("NOTHING_TO_UNDO");
+}
+
+#[test]
+fn no_history_or_plan_shows_a_secret() {
+    let cluster = &Cluster::start(1, 1);
+    for version in ["old", "new"] {
+        let configs = json!([
+            {"name": "cors", "config": {"headers": [format!("hush-{version}")]}},
+            {"name": "gate", "config": {"header": format!("hush-field-{version}")}},
+        ]);
+        commit(cluster, &[("gate", "1.0.0", "")], configs);
+        run(cluster, "apply -f kong.json -y").ok();
+    }
+    run(cluster, "group set --secret-fields gate=config.header").ok();
+
+    for line in [
+        "history 2",
+        "history 2 -o json",
+        "undo 2 --dry-run",
+        "undo 2 -o json",
+    ] {
+        let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
+        command.envs([("DECK_OLD", "hush-old"), ("DECK_NEW", "hush-new")]);
+        let output = KctlOutput::from(command.output().unwrap());
+        assert!(!format!("{output:?}").contains("hush"), "{output:?}");
+        assert_contains(&output.ok(), "****");
+    }
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "hush-field-old");
+}
+
+#[test]
+fn mistakes_change_nothing_and_name_the_next_command() {
+    let cluster = &Cluster::start(1, 1);
+    run(cluster, "undo -y").fails_with("NOTHING_TO_UNDO");
+    run(cluster, "config set cors -y").ok();
+    for (line, code, words) in [
+        ("undo", exit_code::USAGE, "--yes"),
+        ("undo 0", exit_code::USAGE, "kctl history"),
+        ("history 0", exit_code::USAGE, "kctl history"),
+        ("undo gate", exit_code::USAGE, "kctl plugin undo gate"),
+        ("plugin undo gate 2", exit_code::USAGE, "--to 2"),
+        ("undo 9", exit_code::NOT_FOUND, "kctl history"),
+        ("history 9", exit_code::NOT_FOUND, "kctl history"),
+        ("undo 1 --group absent", exit_code::NOT_FOUND, "absent"),
+    ] {
+        let output = run(cluster, line);
+        assert_eq!(output.code, code, "{line}: {output:?}");
+        assert_contains(&output.stderr, words);
+    }
+    run(cluster, "undo 1 --plugin gate").fails_with("kctl history 1");
+    assert_eq!(run(cluster, "history -o name").ok(), "1\n");
+
+    use_on_route(cluster, "key-auth");
+    let plan = run(cluster, "config set key-auth --enabled false --dry-run");
+    assert_contains(&plan.stderr, "key-auth stays on (route r)");
+}
+
+#[test]
+fn a_local_undo_runs_once_for_each_request_id() {
+    let kong = LocalKong::start();
+    let set = kong.kctl(&["config", "set", "cors", "-y", "--no-traffic-check"]);
+    assert_contains(&set.ok(), "undo: kctl undo --local 1\n");
+    assert_contains(&kong.kctl(&["history", "1"]).ok(), "kctl undo --local 1\n");
+
+    let request_id = "0192f3a0-7c1e-7b44-9d2a-5e6f7a8b9c0d";
+    for consent in ["1", "--yes"] {
+        let undo = kong.json(&["undo", consent, "--request-id", request_id]);
+        assert_eq!(undo["change"]["id"], 2);
+    }
+    assert_eq!(kong.cluster.entities(&kong.node, "cors"), Some(Vec::new()));
+}

@@ -1,0 +1,99 @@
+//! An undo ends harm to clients, and no later undo brings it back unasked.
+
+use kctl_tests::clients::Clients;
+use kctl_tests::cluster::{Cluster, get};
+use kctl_tests::kong_nodes::{str_field, use_on_route, wait_until_served};
+use kctl_tests::output::assert_contains;
+use kctl_tests::{exit_code, until};
+use serde_json::json;
+
+use super::{assert_loaded, commit, config_in_kong, run, run_json};
+
+const THROWS_BY_CONFIG: &str = "function Handler:access(conf) \
+    if conf.header == 'x-throws' then return conf.limits.minute end \
+    return kong.response.exit(200) end";
+const THROWS_BY_QUERY: &str = "function Handler:access(conf) \
+    if kong.request.get_query_arg('rare') then return conf.limits.minute end \
+    return kong.response.exit(200) end";
+
+/// Change 1 has installed and configured `gate` 1.0.0, which serves the route `/r`.
+fn start(nodes: usize) -> Cluster {
+    let cluster = Cluster::start(1, nodes);
+    use_on_route(&cluster, "correlation-id");
+    let configs = json!([{"name": "gate"}, {"name": "cors", "config": {"max_age": 1}}]);
+    commit(&cluster, &[("gate", "1.0.0", THROWS_BY_CONFIG)], configs);
+    run(&cluster, "apply -f kong.json -y").ok();
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
+    cluster
+}
+
+#[test]
+fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
+    let cluster = &start(2);
+    let configs = json!([
+        {"name": "gate", "config": {"header": "x-new"}},
+        {"name": "cors", "config": {"max_age": 2}},
+    ]);
+    commit(cluster, &[("gate", "2.0.0", THROWS_BY_QUERY)], configs);
+    run(cluster, "apply -f kong.json -y --no-traffic-check").ok();
+    run(
+        cluster,
+        "config set rate-limiting minute=99999 -y --no-traffic-check",
+    )
+    .ok();
+    assert_contains(
+        &run(cluster, "history 2").ok(),
+        "file  ~ kong/plugins/gate/handler.lua",
+    );
+
+    let clients = Clients::start_at_rate(&cluster.nodes(), "/r?rare=1", 20);
+    let problem = until("the errors to show", || {
+        let status = run_json(cluster, "status");
+        let mut problems = status["attention"].as_array()?.iter();
+        problems
+            .find(|item| item["code"] == "PLUGIN_THROWS")
+            .cloned()
+    });
+    let undo = run(cluster, str_field(&problem, "fix"));
+    assert_contains(&undo.stderr, "This is a rescue");
+    let result = undo.ok();
+    assert!(!result.contains("kctl undo"), "{result}");
+    for node in cluster.nodes() {
+        assert_eq!(get(&format!("{}/r?rare=1", node.proxy)).unwrap().0, 200);
+    }
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-tried");
+    assert_eq!(config_in_kong(cluster, "cors")["max_age"], 1);
+    assert_eq!(config_in_kong(cluster, "rate-limiting")["minute"], 99999);
+    drop(clients);
+
+    for line in ["undo -y", "plugin undo gate --all-nodes"] {
+        run(cluster, line).fails_with("UNDO_RETURNS_TO_HARM");
+    }
+    run(
+        cluster,
+        "plugin undo gate --to 2 --all-nodes --no-traffic-check",
+    )
+    .ok();
+    assert_loaded(cluster, "gate", Some("2.0.0"));
+}
+
+#[test]
+fn a_configuration_that_kctl_took_back_returns_only_by_its_number() {
+    let cluster = &start(1);
+    let clients = Clients::start(&cluster.nodes());
+    clients.wait_for_more_requests(100);
+    let set = run(cluster, "config set gate header=x-throws -y");
+    assert_eq!(set.code, exit_code::OPERATION_FAILED, "{set:?}");
+    drop(clients);
+    assert_contains(&run(cluster, "history 2").ok(), "PLUGIN_THROWS");
+
+    let by_number = "kctl config undo --to 2";
+    run(cluster, "undo -y").fails_with("NOTHING_TO_UNDO");
+    run(cluster, "config undo --dry-run").fails_with("UNDO_RETURNS_TO_HARM");
+    run(cluster, "config undo -y").fails_with(by_number);
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-tried");
+
+    let undo = run(cluster, by_number);
+    assert_contains(&undo.stderr, "\"x-tried\" → \"x-throws\"");
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-throws");
+}

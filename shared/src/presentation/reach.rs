@@ -47,6 +47,8 @@ pub struct Reach<'a> {
     pub running: u32,
     pub down: u32,
     pub unknown: u32,
+    /// For both releases in `plugin.upgrade`: how many of its nodes are down or unknown.
+    not_serving: [u32; 2],
 }
 
 impl<'a> Reach<'a> {
@@ -68,14 +70,18 @@ impl<'a> Reach<'a> {
             running: count_proved_nodes(plugin),
             down: 0,
             unknown: 0,
+            not_serving: [0; 2],
         };
 
         for node in down_or_unknown
             .iter()
             .filter(|node| is_target(plugin, node))
         {
-            if is_counted_as_running(plugin, node) {
+            if let Some(digest) = find_counted_release(plugin, node) {
                 reach.running = reach.running.saturating_sub(1);
+                for (release, count) in plugin.upgrade.iter().zip(&mut reach.not_serving) {
+                    *count += u32::from(release.digest == digest);
+                }
             }
             match Serving::of(node) {
                 Serving::Down => reach.down += 1,
@@ -116,9 +122,11 @@ impl<'a> Reach<'a> {
             .plugin
             .upgrade
             .iter()
-            .filter(|release| release.nodes > 0);
+            .zip(self.not_serving)
+            .map(|(release, not_serving)| (release, release.nodes.saturating_sub(not_serving)))
+            .filter(|(_, nodes)| *nodes > 0);
         let counts: Vec<_> = running
-            .map(|release| format!("{} on {}", release.nodes, release.version))
+            .map(|(release, nodes)| format!("{nodes} on {}", release.version))
             .collect();
         (!counts.is_empty()).then(|| counts.join(", "))
     }
@@ -164,12 +172,13 @@ fn is_target(plugin: &PluginView, node: &NodeView) -> bool {
         && (plugin.target_nodes.is_empty() || plugin.target_nodes.contains(&node.id))
 }
 
-/// Whether the node last proved the plugin's release, or a release of an upgrade in progress.
-fn is_counted_as_running(plugin: &PluginView, node: &NodeView) -> bool {
+/// The digest that the node last proved, if it is the plugin's or that of an upgrade in progress.
+fn find_counted_release<'a>(plugin: &PluginView, node: &'a NodeView) -> Option<&'a str> {
     node.plugins
         .iter()
         .filter(|on_node| on_node.name == plugin.name && on_node.stage == Stage::Enabled)
-        .any(|on_node| has_release(plugin, &on_node.digest))
+        .map(|on_node| on_node.digest.as_str())
+        .find(|digest| has_release(plugin, digest))
 }
 
 fn has_release(plugin: &PluginView, digest: &str) -> bool {

@@ -214,6 +214,9 @@ pub const TABLE: &[AccessRule] = &[
     viewer("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo").local(),
     viewer("GET /").and_browsers(),
     viewer("GET /problems").and_browsers(),
+    // The handlers show a token of one group only that group's changes.
+    viewer("GET /history").and_browsers(),
+    viewer("GET /history/{id}").and_browsers(),
     viewer("GET /nodes").and_browsers(),
     viewer("GET /nodes/{id}").and_browsers(),
     viewer("GET /plugins").and_browsers(),
@@ -249,6 +252,8 @@ pub const TABLE: &[AccessRule] = &[
     // of the gRPC method behind the button.
     operator("GET /operations/{id}/{verb}").and_browsers(),
     operator("POST /operations/{id}/{verb}").and_browsers(),
+    operator("GET /history/{id}/{verb}").and_browsers(),
+    operator("POST /history/{id}/{verb}").and_browsers(),
     operator("GET /nodes/{id}/{verb}").and_browsers(),
     operator("POST /nodes/{id}/{verb}").and_browsers(),
     operator("GET /plugins/{name}/{verb}").and_browsers(),

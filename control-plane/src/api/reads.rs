@@ -1,15 +1,18 @@
 //! Implements [`MemberReads`], through which the HTTP server reads this member's local state.
 
+use kctl_core::state::configs::is_suspended;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::proto::v1::{
+    AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView,
+};
 use kctl_storage::artifacts::CachedArtifact;
 
 use super::Api;
 use crate::access::{Caller, ensure_artifact_allowed, no_caller};
-use crate::http::state::{Gauges, MemberReads, Readiness};
+use crate::http::state::{ConfiguredPlugin, Gauges, MemberReads, Readiness};
 
 #[tonic::async_trait]
 impl MemberReads for Api {
@@ -97,6 +100,40 @@ impl MemberReads for Api {
             groups
                 .flat_map(|name| sources.history(name, &plugin))
                 .collect()
+        })
+    }
+
+    fn changes(&self, group: &str) -> Vec<ChangeView> {
+        let Ok(group) = GroupName::parse(group) else {
+            return Vec::new();
+        };
+        self.publisher
+            .view(|sources| sources.changes(&group, |_| true))
+    }
+
+    fn configured_plugins(&self) -> Vec<ConfiguredPlugin> {
+        self.consensus.with_state(|state| {
+            let mut plugins = Vec::new();
+            for (group, record) in &state.groups {
+                if let Some(newest) = record.configs.revisions.last() {
+                    let active = newest
+                        .plugins
+                        .iter()
+                        .filter(|name| !is_suspended(state, record, name));
+                    plugins.extend(active.map(|name| ConfiguredPlugin {
+                        name: name.clone(),
+                        group: group.to_string(),
+                    }));
+                }
+            }
+            plugins
+        })
+    }
+
+    fn has_release(&self, digest: &str) -> bool {
+        digest.parse::<Digest>().is_ok_and(|digest| {
+            self.consensus
+                .with_state(|state| state.releases.contains_key(&digest))
         })
     }
 

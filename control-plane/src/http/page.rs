@@ -15,6 +15,8 @@ mod audit;
 mod badge;
 mod bar;
 mod catalogue;
+mod change;
+mod change_steps;
 mod chart;
 mod code;
 mod configs;
@@ -22,6 +24,7 @@ mod diff;
 mod evidence;
 pub(super) mod frame;
 mod groups;
+mod history;
 mod link;
 mod matrix;
 mod moment;
@@ -42,7 +45,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::get;
 
-use self::action::{Action, HoldAction, OperationAction, PluginAction};
+use self::action::{Action, ChangeAction, HoldAction, OperationAction, PluginAction};
 use self::advice::Advice;
 use self::code::CodeLink;
 use super::state::HandlerState;
@@ -58,6 +61,12 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
     Router::new()
         .route("/", get(|request| show(request, overview::render)))
         .route("/problems", get(|request| show(request, attention::render)))
+        .route("/history", get(|request| show(request, history::render)))
+        .route(
+            "/history/{id}",
+            get(|request| show(request, change::Change::default())),
+        )
+        .route("/history/{id}/{verb}", action_route::<ChangeAction>())
         .route("/nodes", get(|request| show(request, nodes::render)))
         .route(
             "/nodes/{id}",
@@ -99,8 +108,10 @@ impl_html_safe!(
     evidence::Evidence<'_>,
     bar::Bar,
     catalogue::Catalogue<'_>,
+    change_steps::ChangeSteps,
     chart::Chart<'_>,
     configs::Configs,
+    history::ChangeList<'_>,
     link::Buttons,
     matrix::Matrix<'_>,
     moment::Moment,

@@ -10,7 +10,7 @@ use axum::extract::State;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    AuditRequest, AuditResponse, OperationView, RevisionView, StatusView,
+    AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView, StatusView,
 };
 use kctl_storage::artifacts::CachedArtifact;
 use kctl_storage::vault::Vault;
@@ -34,6 +34,13 @@ pub struct Gauges {
     pub applied_index: u64,
 }
 
+/// A plugin of which kctl manages configurations.
+#[derive(Clone, Debug)]
+pub struct ConfiguredPlugin {
+    pub name: String,
+    pub group: String,
+}
+
 /// What a member knows besides the view.
 #[tonic::async_trait]
 pub trait MemberReads: Send + Sync {
@@ -53,6 +60,15 @@ pub trait MemberReads: Send + Sync {
 
     /// The revisions of a plugin in a group (`None`: all groups), oldest first.
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView>;
+
+    /// The changes of a group, newest first.
+    fn changes(&self, group: &str) -> Vec<ChangeView>;
+
+    /// Leaves out removed plugins, whose configurations are suspended.
+    fn configured_plugins(&self) -> Vec<ConfiguredPlugin>;
+
+    /// Whether the cluster still keeps the release with this digest.
+    fn has_release(&self, digest: &str) -> bool;
 
     fn audit(&self, request: &AuditRequest) -> AuditResponse;
 

@@ -10,6 +10,7 @@ use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::suggestion::SuggestedCommand;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -25,6 +26,8 @@ pub(super) struct Viewer {
     /// Logged in with the form, and so can log out.
     pub has_session: bool,
     write_access: WriteAccess,
+    /// The group that the viewer's token is limited to.
+    own_group: Option<String>,
     pub credentials: Credentials,
 }
 
@@ -85,11 +88,30 @@ impl Viewer {
             csrf_token: secret.map(derive_csrf_token).unwrap_or_default(),
             has_session: session.is_some(),
             write_access,
+            own_group: match &caller.privilege {
+                Privilege::Person { group, .. } => group.as_ref().map(ToString::to_string),
+                _ => None,
+            },
             credentials: Credentials {
                 authorization,
                 client: header_text(CLIENT_METADATA_KEY).and_then(|name| name.parse().ok()),
             },
         }
+    }
+
+    /// Whether pages show this group's changes, and which plugins it configures.
+    pub fn may_read(&self, group: &str) -> bool {
+        self.own_group.as_deref().is_none_or(|own| own == group)
+    }
+
+    /// # Errors
+    /// `GROUP_NOT_ALLOWED` unless [`Self::may_read`].
+    pub fn ensure_may_read(&self, group: &str) -> Result<(), Fault> {
+        if self.may_read(group) {
+            return Ok(());
+        }
+        let message = format!("the token of {} does not cover group {group}", self.name);
+        Err(Fault::new(Code::GROUP_NOT_ALLOWED, message).hint(SuggestedCommand::new("auth whoami")))
     }
 
     /// Whether pages show buttons for this group. The leader checks each change again.

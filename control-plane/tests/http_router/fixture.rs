@@ -5,21 +5,26 @@ use std::sync::Arc;
 
 use kctl_control_plane::access::Caller;
 use kctl_control_plane::http;
-use kctl_control_plane::http::state::{Gauges, HttpState, MemberReads, Readiness};
+use kctl_control_plane::http::state::{
+    ConfiguredPlugin, Gauges, HttpState, MemberReads, Readiness,
+};
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    AuditRequest, AuditResponse, ClusterView, Condition, ErrorView, MemberView, NodePluginView,
-    NodeStepView, NodeView, OperationView, PluginView, RevisionView, StatusView, StepView,
-    WaitingOn,
+    AuditRequest, AuditResponse, ChangeStepView, ChangeView, ClusterView, Condition, ErrorView,
+    MemberView, NodePluginView, NodeStepView, NodeView, OperationView, PluginView,
+    ReleaseChangeView, RevisionView, StatusView, StepView, WaitingOn,
 };
 use kctl_shared::time::Timestamp;
 use kctl_storage::artifacts::CachedArtifact;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// The only release that the member does not have.
+const PRUNED_DIGEST: &str = "pruned";
 
 pub fn client() -> reqwest::Client {
     kctl_net::http::direct_client().build().unwrap()
@@ -83,7 +88,7 @@ impl Server {
     }
 }
 
-/// A member with one ended operation and one revision.
+/// A member with one ended operation, one revision and one change.
 struct FakeMember(Readiness);
 
 #[tonic::async_trait]
@@ -127,6 +132,24 @@ impl MemberReads for FakeMember {
         } else {
             Vec::new()
         }
+    }
+
+    fn changes(&self, group: &str) -> Vec<ChangeView> {
+        [change()]
+            .into_iter()
+            .filter(|change| change.group == group)
+            .collect()
+    }
+
+    fn configured_plugins(&self) -> Vec<ConfiguredPlugin> {
+        vec![ConfiguredPlugin {
+            name: "key-auth".into(),
+            group: "default".into(),
+        }]
+    }
+
+    fn has_release(&self, digest: &str) -> bool {
+        digest != PRUNED_DIGEST
     }
 
     fn audit(&self, _: &AuditRequest) -> AuditResponse {
@@ -288,5 +311,50 @@ pub fn view() -> StatusView {
     StatusView {
         attention: attention::list(&view),
         ..view
+    }
+}
+
+/// An `apply` that upgraded two plugins and configured key-auth, but stopped before its removal.
+pub fn change() -> ChangeView {
+    let upgrade = |plugin: &str, from_digest: &str| ReleaseChangeView {
+        plugin: plugin.into(),
+        operation: format!("op-{plugin}"),
+        from_digest: from_digest.into(),
+        to_digest: "new".into(),
+        ..Default::default()
+    };
+    let installs = ChangeStepView {
+        kind: "install".into(),
+        state: "succeeded".into(),
+        what: vec![
+            "rate-guard 1.1.0 → 1.2.0".into(),
+            "stamp 1.0.0 → 2.0.0".into(),
+        ],
+        plugins: vec!["rate-guard".into(), "stamp".into()],
+        releases: vec![
+            upgrade("rate-guard", "old"),
+            upgrade("stamp", PRUNED_DIGEST),
+        ],
+        ..Default::default()
+    };
+    let configs = ChangeStepView {
+        kind: "configure".into(),
+        state: "succeeded".into(),
+        what: vec!["key-auth, service shop: key_names".into()],
+        plugins: vec!["key-auth".into()],
+        revision: 3,
+        ..Default::default()
+    };
+    ChangeView {
+        id: 7,
+        group: "default".into(),
+        kind: "apply".into(),
+        author: "<b>ana</b>".into(),
+        reason: "<b>urgent</b>".into(),
+        outcome: "partial".into(),
+        missing: vec!["remove legacy".into()],
+        steps: vec![installs, configs],
+        undoable: true,
+        ..Default::default()
     }
 }

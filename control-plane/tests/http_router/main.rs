@@ -5,6 +5,7 @@
 mod browser;
 mod events;
 mod fixture;
+mod history;
 mod metrics;
 mod page;
 mod rest;

@@ -6,6 +6,7 @@
 //! Both use the gRPC calls that kctl makes, with the viewer's credentials, so the same checks
 //! apply.
 
+mod change;
 mod hold;
 mod operation;
 mod plugin;
@@ -24,11 +25,13 @@ use serde::Deserialize;
 use super::PageRequest;
 use super::advice::Advice;
 use super::badge::StateBadge;
+use super::change_steps::ChangeSteps;
 use super::evidence::Evidence;
 use super::frame::{Content, static_page};
 use crate::http::errors::{fault_response, status_of, wants_html};
 use crate::http::viewer::check_csrf_token;
 
+pub(super) use self::change::ChangeAction;
 pub(super) use self::hold::HoldAction;
 pub(super) use self::operation::OperationAction;
 pub(super) use self::plugin::PluginAction;
@@ -64,6 +67,8 @@ pub(super) struct Preview {
     text: String,
     /// The operation as it would be afterwards.
     plan: Option<OperationView>,
+    /// The steps of an undo of a whole change.
+    steps: Option<ChangeSteps>,
     warnings: Vec<String>,
     /// The same change in a terminal.
     command: String,

@@ -14,9 +14,11 @@ use super::advice::{Advice, before_commands};
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
 use super::frame::{Content, clip};
+use super::link::Buttons;
 use super::paging::Paging;
 use super::request::matches_filter;
 use super::{PageRequest, link};
+use crate::http::state::ConfiguredPlugin;
 
 /// Nodes that a problem names.
 const MAX_NAMED_NODES: usize = 6;
@@ -41,12 +43,22 @@ struct Row<'a> {
     is_fix_truncated: bool,
     /// The address of the waiting operation, if that is the problem.
     operation: Option<String>,
+    /// Name and address of the plugins and of the change that it is about.
+    subjects: Vec<(String, String)>,
+    buttons: Buttons,
 }
 
 impl<'a> Attention<'a> {
-    pub fn new(problems: impl IntoIterator<Item = &'a AttentionView>) -> Self {
+    pub fn new(
+        problems: impl IntoIterator<Item = &'a AttentionView>,
+        request: &PageRequest,
+    ) -> Self {
+        let configured = request.configured_plugins();
         Self {
-            rows: problems.into_iter().map(Row::new).collect(),
+            rows: problems
+                .into_iter()
+                .map(|problem| Row::new(problem, &configured, request))
+                .collect(),
         }
     }
 
@@ -72,7 +84,11 @@ impl<'a> Row<'a> {
         self.problem.code != Code::START_FAILED
     }
 
-    fn new(problem: &'a AttentionView) -> Self {
+    fn new(
+        problem: &'a AttentionView,
+        configured: &[ConfiguredPlugin],
+        request: &PageRequest,
+    ) -> Self {
         let operation =
             (problem.code == Code::OPERATION_WAITING).then(|| link::operation(&problem.subject));
         let message = Advice::new(&clip(&problem.message));
@@ -94,8 +110,82 @@ impl<'a> Row<'a> {
             is_fix_truncated: fix.is_some_and(|fix| fix.len() < problem.fix.len()),
             fix: fix.map(Advice::new),
             operation,
+            subjects: link_subjects(problem, configured, request),
+            buttons: choose_buttons(problem, request),
         }
     }
+}
+
+/// The group of the problem's undo, or else of its first node.
+pub(super) fn find_group<'a>(problem: &'a AttentionView, view: &'a StatusView) -> Option<&'a str> {
+    if let Some(undo) = &problem.undo {
+        return Some(&undo.group);
+    }
+    let first_node = problem.nodes.first()?;
+    let node = view.nodes.iter().find(|node| node.id == *first_node)?;
+    Some(&node.group)
+}
+
+/// Whether the plugin is the problem's subject, or one of the possible causes of its denials.
+pub(super) fn is_about_plugin(problem: &AttentionView, plugin: &str, view: &StatusView) -> bool {
+    if problem.code != Code::CONFIG_DENIES {
+        return problem.subject == plugin;
+    }
+    view.groups
+        .iter()
+        .flat_map(|group| &group.denials)
+        .filter(|denials| denials.undo == problem.undo)
+        .flat_map(|denials| &denials.plugins)
+        .any(|name| name == plugin)
+}
+
+/// Names and addresses of the problem's plugins that have a page, and of the change to undo.
+fn link_subjects(
+    problem: &AttentionView,
+    configured: &[ConfiguredPlugin],
+    request: &PageRequest,
+) -> Vec<(String, String)> {
+    let view = &*request.view;
+    let group = find_group(problem, view).unwrap_or_default();
+    let installed = view
+        .plugins
+        .iter()
+        .map(|plugin| (&plugin.name, &plugin.group));
+    let names: BTreeSet<&String> = installed
+        .chain(
+            configured
+                .iter()
+                .map(|plugin| (&plugin.name, &plugin.group)),
+        )
+        .filter(|(_, its_group)| matches_filter(group, its_group))
+        .map(|(name, _)| name)
+        .filter(|name| is_about_plugin(problem, name, view))
+        .collect();
+    let mut links: Vec<_> = names
+        .into_iter()
+        .map(|name| (name.clone(), link::plugin(name, group)))
+        .collect();
+    if let Some(undo) = &problem.undo
+        && request.viewer.may_read(group)
+    {
+        links.push((format!("change {}", undo.id), link::change(group, undo.id)));
+    }
+    links
+}
+
+fn choose_buttons(problem: &AttentionView, request: &PageRequest) -> Buttons {
+    let mut buttons = Vec::new();
+    if let Some(undo) = &problem.undo
+        && request.viewer.may_change(&undo.group)
+    {
+        let address = link::change_action(&undo.group, undo.id, "undo", &undo.plugins);
+        buttons.push(("undo", address));
+        if problem.code == Code::CONFIG_DENIES {
+            let address = link::change_action(&undo.group, undo.id, "accept", &[]);
+            buttons.push(("accept", address));
+        }
+    }
+    Buttons(buttons)
 }
 
 /// The first few nodes with the problem, in natural order.
@@ -149,7 +239,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     Ok(Content::new(
         "Problems",
         &ProblemsPage {
-            attention: Attention::new(problems),
+            attention: Attention::new(problems, request),
             paging,
         },
     ))

@@ -2,11 +2,14 @@
 
 use askama::Template;
 use kctl_core::state::CONTROL_PLANE;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::OperationKind;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
+use kctl_shared::proto::v1::{AuditRecord, AuditRequest, OperationView};
 
 use super::advice::Advice;
+use super::catalogue::short_digest;
 use super::frame::{Content, clip};
 use super::moment::Moment;
 use super::paging::Paging;
@@ -70,6 +73,45 @@ fn shows_only_people(query: &Parameters) -> bool {
     }
 }
 
+/// The log calls every replacement of a release an upgrade, and its hashes cover that word. Only
+/// the operation knows the direction.
+fn name_replacement(operation: Option<&OperationView>) -> &str {
+    match operation {
+        Some(operation) if operation.undo_to > 0 => "undo",
+        Some(operation) => operation.verb(),
+        None => "replace",
+    }
+}
+
+fn rename_upgrades(records: &mut [AuditRecord], request: &PageRequest) {
+    let all_nodes = None;
+    let operations = request.reads().operation_outlines(usize::MAX, all_nodes);
+    for record in records
+        .iter_mut()
+        .filter(|record| record.verb == OperationKind::Upgrade)
+    {
+        let operation = operations
+            .iter()
+            .find(|operation| operation.id == record.operation);
+        record.verb = name_replacement(operation).into();
+    }
+}
+
+/// For the template: the beginning of a record's detail, with short digests.
+fn shorten_detail(detail: &str) -> String {
+    let words: Vec<_> = detail.split(' ').map(shorten_if_digest).collect();
+    clip(&words.join(" "))
+}
+
+fn shorten_if_digest(word: &str) -> String {
+    let bare = word.trim_end_matches([',', ';']);
+    if bare.parse::<Digest>().is_ok() {
+        word.replace(bare, short_digest(bare))
+    } else {
+        word.to_owned()
+    }
+}
+
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let query = &request.query;
     let log = request.reads().audit(&AuditRequest::default());
@@ -82,7 +124,8 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .rev()
         .filter(|record| matches_query(record, query))
         .partition(|record| only_people && is_by_machine(record));
-    let (records, paging) = Paging::paginate(shown, PAGE_SIZE, request);
+    let (mut records, paging) = Paging::paginate(shown, PAGE_SIZE, request);
+    rename_upgrades(&mut records, request);
 
     let filters = [
         Filter::new("who", "Who", &query.who),

@@ -1,5 +1,5 @@
-//! The table of installed plugins with their progress, and of plugins that were put on nodes
-//! without kctl. It is the page `/plugins`, and a part of the overview.
+//! The table of installed plugins with their progress, of plugins that kctl only configures, and of
+//! those that were put on nodes without kctl. It is the page `/plugins`, and a part of the overview.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,10 @@ use kctl_shared::proto::v1::StatusView;
 use kctl_shared::reach::Reach;
 
 use super::advice::Advice;
-use super::badge::StateBadge;
+use super::badge::{StateBadge, Tone};
 use super::frame::Content;
 use super::{PageRequest, link};
+use crate::http::state::ConfiguredPlugin;
 
 const SHORT_DIGEST_CHARS: usize = 12;
 
@@ -22,26 +23,63 @@ const SHORT_DIGEST_CHARS: usize = 12;
 pub(super) struct Catalogue<'a> {
     /// Each plugin with the number of nodes that run it.
     plugins: Vec<Reach<'a>>,
+    /// Plugins that kctl configures but has not installed, such as Kong's own.
+    configured: Vec<(ConfiguredPlugin, StateBadge<'a>)>,
     /// Plugins that were put on nodes without kctl.
     by_hand: Vec<UnmanagedPlugin<'a>>,
 }
 
 impl<'a> Catalogue<'a> {
-    /// At most `limit` plugins; a plugin comes first if a node lacks it.
-    pub fn new(view: &'a StatusView, limit: usize) -> Self {
+    /// At most `limit` plugins; a plugin comes first if it throws, or if a node lacks it.
+    pub fn new(request: &'a PageRequest, limit: usize) -> Self {
+        let view = &*request.view;
         let mut plugins = Reach::all(&view.plugins, &view.nodes);
         plugins.sort_by_key(|reach| {
             let is_settled = reach.plugin.operation.is_empty() && reach.is_running_everywhere();
-            (is_settled, &reach.plugin.name)
+            (reach.plugin.throwing == 0, is_settled, &reach.plugin.name)
         });
         plugins.truncate(limit);
         Self {
             plugins,
+            configured: request
+                .configured_plugins()
+                .into_iter()
+                .filter(|plugin| !is_installed(plugin, view))
+                .take(limit)
+                .map(|plugin| {
+                    let badge = configured_badge(&plugin.name, &plugin.group, view);
+                    (plugin, badge)
+                })
+                .collect(),
             by_hand: attention::unmanaged_lua_plugins(view)
                 .into_iter()
                 .take(limit)
                 .collect(),
         }
+    }
+}
+
+fn is_installed(plugin: &ConfiguredPlugin, view: &StatusView) -> bool {
+    view.plugins
+        .iter()
+        .any(|installed| installed.name == plugin.name && installed.group == plugin.group)
+}
+
+/// The state of a plugin that kctl only configures. No agent verifies it, so it gets no check mark.
+pub(super) fn configured_badge(name: &str, group: &str, view: &StatusView) -> StateBadge<'static> {
+    let is_throwing = view
+        .nodes
+        .iter()
+        .filter(|node| node.group == group)
+        .flat_map(|node| &node.errors)
+        .any(|error| error.ongoing && error.plugin == name);
+    if is_throwing {
+        return StateBadge::new("throwing");
+    }
+    StateBadge {
+        tone: Tone::Calm,
+        symbol: "●",
+        text: "configured",
     }
 }
 
@@ -73,6 +111,6 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         former.remove(&(&installed.name, &installed.group));
     }
 
-    let catalogue = Catalogue::new(&request.view, usize::MAX);
+    let catalogue = Catalogue::new(request, usize::MAX);
     Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))
 }

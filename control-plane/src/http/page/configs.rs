@@ -10,8 +10,8 @@ use kctl_shared::configs::{ConfigState, is_declarative_file_error};
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
-    ConfigHistoryRequest, ConfigHistoryResponse, ConfigView, GroupView, ListConfigsRequest,
-    ListConfigsResponse, PluginConfig,
+    ChangeView, ConfigHistoryRequest, ConfigHistoryResponse, ConfigView, GroupView,
+    ListConfigsRequest, ListConfigsResponse, PluginConfig,
 };
 use kctl_shared::suggestion::SuggestedCommand;
 
@@ -33,6 +33,8 @@ struct CacheKey {
     has_running_operation: bool,
     /// The number of problems with configurations in the cluster's status, which include drift.
     config_problems: usize,
+    /// The group's latest changes, which may have written configurations.
+    changes: Vec<ChangeView>,
 }
 
 impl CacheKey {
@@ -48,6 +50,12 @@ impl CacheKey {
             group: view.groups.iter().find(|g| g.name == group).cloned(),
             has_running_operation,
             config_problems,
+            changes: view
+                .changes
+                .iter()
+                .filter(|change| change.group == group)
+                .cloned()
+                .collect(),
         }
     }
 }

@@ -39,6 +39,24 @@ pub(super) fn audit(filter: &str, value: &str) -> String {
     with_query("/audit", &[(filter, value)])
 }
 
+/// The changes of a group; with a `plugin`, only those that touch it.
+pub(super) fn history(group: &str, plugin: &str) -> String {
+    with_query("/history", &[("group", group), ("plugin", plugin)])
+}
+
+/// `id` is a number, or the reference to it that a template passes.
+pub(super) fn change(group: &str, id: impl Display) -> String {
+    with_query(&format!("/history/{id}"), &[("group", group)])
+}
+
+pub(super) fn change_action(group: &str, id: u32, verb: &str, plugins: &[String]) -> String {
+    let plugins = plugins.join(",");
+    with_query(
+        &format!("/history/{id}/{verb}"),
+        &[("group", group), ("plugin", plugins.as_str())],
+    )
+}
+
 pub(super) fn code(code: &str) -> String {
     format!("/codes/{}", encode(code))
 }

@@ -45,8 +45,8 @@ struct Row<'a> {
     /// The code of its worst problem.
     problem: Option<StateBadge<'a>>,
     kong: StateBadge<'a>,
-    /// `None` if the plugin is not on the node.
-    cells: Vec<Option<&'a NodePluginView>>,
+    /// Each column's name, and its plugin if that is on the node.
+    cells: Vec<(&'a str, Option<&'a NodePluginView>)>,
     /// How many of the plugins without a column are in each state.
     others: Vec<(StateBadge<'a>, usize)>,
 }
@@ -128,7 +128,7 @@ impl<'a> Column<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn new(view: &'a StatusView, node: &'a NodeView, column_names: &[&str]) -> Self {
+    fn new(view: &'a StatusView, node: &'a NodeView, column_names: &[&'a str]) -> Self {
         // The view lists the worst problems first.
         let worst = view
             .attention
@@ -144,7 +144,7 @@ impl<'a> Row<'a> {
             kong: kong_state(node),
             cells: column_names
                 .iter()
-                .map(|name| node.plugins.iter().find(|p| p.name == *name))
+                .map(|name| (*name, node.plugins.iter().find(|p| p.name == *name)))
                 .collect(),
             others: badge::count(others.map(|plugin| state_on(node, plugin))),
         }

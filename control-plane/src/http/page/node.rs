@@ -107,7 +107,7 @@ impl Page for Node {
             node,
             kong: kong_state(node),
             buttons: hold_button(request, node),
-            attention: Attention::new(problems),
+            attention: Attention::new(problems, request),
             running: list_running(request, &node.id),
             detail,
             events: list_events(request, &node.id),

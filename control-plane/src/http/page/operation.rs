@@ -37,6 +37,8 @@ pub(super) struct OperationCard<'a> {
     operation: &'a OperationView,
     title: String,
     phase: StateBadge<'a>,
+    /// Address of the change that it belongs to.
+    change: Option<String>,
     /// Empty while it runs.
     duration: String,
     waits: Vec<Wait<'a>>,
@@ -122,11 +124,13 @@ fn build_progress_bar(steps: &[&StepView]) -> Bar {
 impl<'a> OperationCard<'a> {
     pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
         let may_change = request.viewer.may_change(&operation.group);
+        let has_change = operation.change > 0 && request.viewer.may_read(&operation.group);
 
         Self {
             operation,
             title: operation_title(operation),
             phase: phase_badge(operation),
+            change: has_change.then(|| link::change(&operation.group, operation.change)),
             duration: format_elapsed(&operation.created_at, &operation.finished_at),
             waits: group_waits(operation),
             buttons: if may_change {

@@ -1,4 +1,4 @@
-//! `/`: the overview, with the most important problems, operations, nodes and plugins.
+//! `/`: the overview, with the most important problems, changes, operations, nodes and plugins.
 
 use askama::Template;
 use kctl_shared::fault::Fault;
@@ -7,6 +7,7 @@ use super::PageRequest;
 use super::attention::{Attention, select_problems};
 use super::catalogue::Catalogue;
 use super::frame::Content;
+use super::history::ChangeList;
 use super::matrix::Matrix;
 use super::nodes::{StateCounts, sort_by_urgency};
 use super::operation::OperationCard;
@@ -16,6 +17,7 @@ use super::summary::Summary;
 
 /// How many of each the page shows. Other pages have the rest.
 const MAX_PROBLEMS: usize = 8;
+const MAX_CHANGES: usize = 5;
 const MAX_RUNNING: usize = 5;
 const MAX_ENDED: usize = 5;
 const MAX_NODES: usize = 15;
@@ -27,6 +29,8 @@ struct OverviewPage<'a> {
     summary: &'a Summary,
     attention: Attention<'a>,
     problems: usize,
+    changes: ChangeList<'a>,
+    records_changes: bool,
     running: Vec<OperationCard<'a>>,
     more_running: usize,
     ended: OperationTable<'a>,
@@ -44,11 +48,18 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let ended = request.ended_operations(MAX_ENDED);
     let mut nodes = sort_by_urgency(view, view.nodes.iter());
     nodes.truncate(MAX_NODES);
+    let changes = view
+        .changes
+        .iter()
+        .filter(|change| request.viewer.may_read(&change.group));
 
     let page = OverviewPage {
         summary: &summary,
-        attention: Attention::new(select_problems(view, MAX_PROBLEMS)).without_operation_commands(),
+        attention: Attention::new(select_problems(view, MAX_PROBLEMS), request)
+            .without_operation_commands(),
         problems: view.attention.len(),
+        changes: ChangeList::new(changes.take(MAX_CHANGES), request),
+        records_changes: request.records_changes(),
         running: request
             .running_operations()
             .take(MAX_RUNNING)
@@ -59,7 +70,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         counts: StateCounts::new(view, view.nodes.iter(), &[]),
         matrix: Matrix::new(view, &nodes, ""),
         nodes: view.nodes.len(),
-        catalogue: Catalogue::new(view, MAX_PLUGINS),
+        catalogue: Catalogue::new(request, MAX_PLUGINS),
         plugins: view.plugins.len(),
         quorum: Quorum::new(view.cluster.as_ref(), request.shared.state.member),
     };

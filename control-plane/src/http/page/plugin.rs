@@ -1,5 +1,5 @@
 //! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, history,
-//! configurations and errors.
+//! configurations and errors. A plugin that kctl only configures has no releases or revisions.
 //!
 //! A *release* is an uploaded version of the plugin. A *revision* is an entry in the group's
 //! history of it, such as an install, an upgrade or a removal. A revision is *pruned* once the
@@ -12,19 +12,20 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
-    AttentionView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
-    RevisionView, StatusView,
+    ChangeView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
+    RevisionView,
 };
 use kctl_shared::reach::{Reach, state_on};
 
 use super::PageRequest;
-use super::attention::Attention;
-use super::badge::{StateBadge, urgency};
-use super::catalogue::short_digest;
+use super::attention::{Attention, find_group, is_about_plugin};
+use super::badge::{StateBadge, Tone, urgency};
+use super::catalogue::{configured_badge, short_digest};
 use super::chart::Chart;
 use super::code::CodeLink;
 use super::configs::{Configs, ConfigsSource};
 use super::frame::{Content, Page};
+use super::history::{ChangeList, list_changes};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
@@ -33,6 +34,8 @@ use super::request::Cached;
 
 /// The newest rollouts get a chart, if they have errors.
 const MAX_CHARTS: usize = 5;
+/// The history page has the older changes.
+const MAX_CHANGES: usize = 10;
 /// Most problems and releases on the page.
 const MAX_ROWS: usize = 20;
 
@@ -52,6 +55,9 @@ struct PluginPage<'a> {
     groups: &'a BTreeSet<String>,
     /// How many nodes run the plugin; `None` after its removal.
     installed: Option<Reach<'a>>,
+    badge: StateBadge<'a>,
+    /// Whether kctl has ever installed it, or tried to.
+    has_releases: bool,
     buttons: Buttons,
     problems: Option<Attention<'a>>,
     running: Option<OperationCard<'a>>,
@@ -60,6 +66,7 @@ struct PluginPage<'a> {
     on_nodes: Vec<NodeCount<'a>>,
     charts: Vec<Chart<'a>>,
     configs: Configs,
+    changes: ChangeList<'a>,
     history: Vec<RevisionRow<'a>>,
     /// Newest first.
     releases: Result<Vec<ReleaseRow<'a>>, &'a Fault>,
@@ -97,6 +104,10 @@ pub(super) struct PluginInGroup<'a> {
     pub history: Vec<RevisionView>,
     /// Newest first, without their nodes.
     operations: Vec<OperationView>,
+    /// Newest first.
+    changes: Vec<ChangeView>,
+    /// Whether kctl manages configurations of it now.
+    is_configured: bool,
     /// All groups that have or had it.
     groups: BTreeSet<String>,
 }
@@ -117,12 +128,17 @@ impl<'a> PluginInGroup<'a> {
             .iter()
             .filter(|plugin| plugin.name == *name)
             .collect();
+        let mut configured = request.configured_plugins();
+        configured.retain(|plugin| plugin.name == *name);
+        let mut changes = list_changes(request, requested_group, name);
 
         // Groups that still have the plugin come before those that only had it.
         let mut candidates: Vec<&String> = Vec::new();
         candidates.extend(installations.iter().map(|plugin| &plugin.group));
+        candidates.extend(configured.iter().map(|plugin| &plugin.group));
         candidates.extend(history.iter().map(|revision| &revision.group));
         candidates.extend(operations.iter().map(|operation| &operation.group));
+        candidates.extend(changes.iter().map(|change| &change.group));
         let groups = candidates.iter().copied().cloned().collect();
         let group = candidates
             .into_iter()
@@ -132,20 +148,23 @@ impl<'a> PluginInGroup<'a> {
 
         history.retain(|revision| revision.group == group);
         operations.retain(|operation| operation.group == group);
+        changes.retain(|change| change.group == group);
         Ok(Self {
+            is_configured: configured.iter().any(|plugin| plugin.group == group),
             installed: installations
                 .into_iter()
                 .find(|plugin| plugin.group == group),
             group,
             history,
             operations,
+            changes,
             groups,
         })
     }
 }
 
 fn not_installed(name: &str, requested_group: &str) -> Fault {
-    let mut message = format!("kctl has not installed {name}");
+    let mut message = format!("kctl has neither installed nor configured {name}");
     if !requested_group.is_empty() {
         message += &format!(" in group {requested_group}");
     }
@@ -175,13 +194,27 @@ impl Page for Plugin {
             self.configs.read(request, group, running.is_some()),
         );
 
+        let installed = Reach::all(&request.view.plugins, &request.view.nodes)
+            .into_iter()
+            .find(|reach| reach.plugin.name == name && reach.plugin.group == group);
+        let has_releases =
+            installed.is_some() || !subject.history.is_empty() || !subject.operations.is_empty();
         let page = PluginPage {
             name,
             group,
             groups: &subject.groups,
-            installed: Reach::all(&request.view.plugins, &request.view.nodes)
-                .into_iter()
-                .find(|reach| reach.plugin.name == name && reach.plugin.group == group),
+            installed,
+            badge: match installed {
+                Some(reach) => StateBadge::new(reach.stage()),
+                None if subject.is_configured => configured_badge(name, group, &request.view),
+                None if has_releases => StateBadge::new("absent"),
+                None => StateBadge {
+                    tone: Tone::Idle,
+                    symbol: "–",
+                    text: "not managed",
+                },
+            },
+            has_releases,
             buttons: if may_change {
                 buttons(name, &subject)
             } else {
@@ -193,6 +226,7 @@ impl Page for Plugin {
             on_nodes: count_nodes(request, group),
             charts: error_charts(&subject.operations, request),
             configs,
+            changes: ChangeList::new(subject.changes.iter().take(MAX_CHANGES), request),
             history: history_rows(name, &subject, may_change),
             releases: releases
                 .as_ref()
@@ -217,6 +251,7 @@ fn last_failure(operations: &[OperationView]) -> Option<OperationTable<'_>> {
 fn error_charts<'a>(operations: &'a [OperationView], request: &PageRequest) -> Vec<Chart<'a>> {
     operations
         .iter()
+        .filter(|operation| !operation.is_rehearsal_only())
         .take(MAX_CHARTS)
         .filter_map(|operation| Chart::new(operation, request))
         .collect()
@@ -289,7 +324,7 @@ fn can_restore(revision: &RevisionView, installed: Option<&PluginView>) -> bool 
 }
 
 /// An undo takes back a removal, or returns to the release before the newest revision.
-fn can_undo(history: &[RevisionView]) -> bool {
+pub(super) fn can_undo(history: &[RevisionView]) -> bool {
     match history {
         [.., newest] if newest.what == OperationKind::Remove => !newest.pruned,
         [.., previous, _newest] => previous.what != OperationKind::Remove && !previous.pruned,
@@ -313,27 +348,17 @@ fn buttons(name: &str, subject: &PluginInGroup<'_>) -> Buttons {
     )
 }
 
-/// The problems of this plugin in this group.
+/// The problems of this plugin in this group. One without a known group concerns every group.
 fn problems<'a>(request: &'a PageRequest, group: &str) -> Option<Attention<'a>> {
     let items: Vec<_> = request
         .view
         .attention
         .iter()
-        .filter(|problem| problem.subject == request.name)
-        .filter(|problem| concerns_group(problem, group, &request.view))
+        .filter(|problem| is_about_plugin(problem, &request.name, &request.view))
+        .filter(|problem| find_group(problem, &request.view).is_none_or(|found| found == group))
         .take(MAX_ROWS)
         .collect();
-    (!items.is_empty()).then(|| Attention::new(items))
-}
-
-/// A problem names no group, so its first node decides. One without nodes concerns every group.
-fn concerns_group(problem: &AttentionView, group: &str, view: &StatusView) -> bool {
-    let Some(first_node) = problem.nodes.first() else {
-        return true;
-    };
-    view.nodes
-        .iter()
-        .any(|node| node.id == *first_node && node.group == group)
+    (!items.is_empty()).then(|| Attention::new(items, request))
 }
 
 fn count_nodes<'a>(request: &'a PageRequest, group: &str) -> Vec<NodeCount<'a>> {

@@ -11,6 +11,8 @@ use axum::response::{IntoResponse, Response};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::change_service_client::ChangeServiceClient;
 use kctl_shared::proto::v1::config_service_client::ConfigServiceClient;
 use kctl_shared::proto::v1::group_service_client::GroupServiceClient;
 use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
@@ -23,8 +25,9 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
+use super::link;
 use crate::access::Caller;
-use crate::http::state::{HandlerState, MemberReads};
+use crate::http::state::{ConfiguredPlugin, HandlerState, MemberReads};
 use crate::http::viewer::{Credentials, Viewer};
 
 /// A page waits this long for a part that comes from the leader or from Kong, and then shows the
@@ -56,6 +59,7 @@ pub(super) struct Parameters {
     pub name: String,
     pub state: String,
     pub group: String,
+    /// The undo of a change takes several, with commas between them.
     pub plugin: String,
     pub version: String,
     pub code: String,
@@ -121,12 +125,38 @@ impl PageRequest {
         operation_client: OperationServiceClient,
         node_client: NodeServiceClient,
         group_client: GroupServiceClient,
+        change_client: ChangeServiceClient,
         config_client: ConfigServiceClient
     );
 
     /// This member's local state.
     pub(super) fn reads(&self) -> &dyn MemberReads {
         &*self.shared.state.reads
+    }
+
+    /// Whether the cluster stores its changes, and so can undo them.
+    pub(super) fn records_changes(&self) -> bool {
+        let cluster = self.view.cluster.as_ref();
+        cluster.is_some_and(|cluster| Level(cluster.feature_level) >= Level::SIX)
+    }
+
+    /// The plugins that kctl configures in the groups that the viewer may read.
+    pub(super) fn configured_plugins(&self) -> Vec<ConfiguredPlugin> {
+        let mut plugins = self.reads().configured_plugins();
+        plugins.retain(|plugin| self.viewer.may_read(&plugin.group));
+        plugins
+    }
+
+    /// The address of the differences between two releases, if they differ and both are kept.
+    pub(super) fn link_diff(
+        &self,
+        name: &str,
+        group: &str,
+        from: &str,
+        to: &str,
+    ) -> Option<String> {
+        let are_kept = self.reads().has_release(from) && self.reads().has_release(to);
+        link::diff(name, group, from, to).filter(|_| are_kept)
     }
 
     pub(super) fn running_operations(&self) -> impl Iterator<Item = &OperationView> {

@@ -237,8 +237,15 @@ fn plugins_tile(view: &StatusView) -> Tile {
         .iter()
         .filter(|reach| reach.is_missing_somewhere())
         .count();
+    let throwing = view
+        .plugins
+        .iter()
+        .filter(|plugin| plugin.throwing > 0)
+        .count();
 
-    let (note, (tone, symbol)) = if view.plugins.is_empty() {
+    let (note, (tone, symbol)) = if throwing > 0 {
+        (format!("{throwing} throwing"), BAD)
+    } else if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
     } else if incomplete > 0 {
         (format!("{incomplete} not loaded on every node"), WARN)

@@ -132,7 +132,7 @@ fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String>
         // The rollout has failed. kctl deletes such a release, so there is nothing to compare.
         None => return None,
     };
-    link::diff(
+    request.link_diff(
         plugin,
         &operation.group,
         &previous.digest,

@@ -83,6 +83,7 @@ impl PluginAction {
                 client
                     .undo(UndoRequest {
                         force_config: false,
+                        force_migrations: false,
                         request_id,
                         plugin,
                         group,
@@ -240,6 +241,7 @@ impl Action for PluginAction {
             command: command.to_string(),
             back: link::plugin(name, group),
             plan: Some(plan),
+            steps: None,
             name_to_type: matches!(self.verb, Verb::Remove).then(|| name.clone()),
             needs_reason: false,
         })

@@ -10,6 +10,7 @@ use kctl_shared::proto::v1::OperationView;
 use super::current_step;
 use crate::http::page::PageRequest;
 use crate::http::page::link::{self, Buttons};
+use crate::http::page::plugin::can_undo;
 
 /// The buttons that make sense now, the likeliest first.
 pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
@@ -77,8 +78,11 @@ fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'st
     let was_installed_before = earlier
         .last()
         .is_some_and(|former| former.what != OperationKind::Remove);
-    let verb = if operation.kind == OperationKind::Remove || was_installed_before {
+    let verb = if can_undo(&history) {
         "undo"
+    } else if operation.kind == OperationKind::Remove || was_installed_before {
+        // The release to return to was pruned.
+        return None;
     } else {
         // There is no release to return to.
         "remove"

@@ -1,0 +1,208 @@
+//! The dashboard's buttons `undo` and `accept` of a change, at `/history/{id}/{verb}`. They make the
+//! same gRPC calls as `kctl undo` and `kctl config accept`.
+
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{
+    AcceptConfigsRequest, ChangeDetails, ChangeView, DenialsView, UndoChangeRequest,
+};
+use kctl_shared::suggestion::SuggestedCommand;
+
+use super::{Action, Mode, Preview, no_such_verb, request_id};
+use crate::http::page::change::ChangeId;
+use crate::http::page::change_steps::{ChangeSteps, describe_plan};
+use crate::http::page::frame::clip;
+use crate::http::page::history::change_title;
+use crate::http::page::request::into_message;
+use crate::http::page::{PageRequest, link};
+
+#[derive(Debug)]
+pub(in crate::http::page) struct ChangeAction {
+    verb: Verb,
+    change: ChangeId,
+    /// The plugins whose part an undo takes back; empty: all.
+    plugins: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Verb {
+    Undo,
+    /// Declares the denials of the group's configurations intended.
+    Accept,
+}
+
+impl ChangeAction {
+    async fn send_undo(
+        &self,
+        request: &PageRequest,
+        reason: String,
+        mode: Mode,
+    ) -> Result<ChangeDetails, Fault> {
+        let message = UndoChangeRequest {
+            request_id: request_id(),
+            group: self.change.group.to_string(),
+            id: self.change.number,
+            plugins: self.plugins.clone(),
+            reason,
+            dry_run: mode == Mode::DryRun,
+            ..Default::default()
+        };
+        into_message(request.change_client().undo(message).await)
+    }
+
+    async fn send_accept(
+        &self,
+        request: &PageRequest,
+        reason: String,
+        mode: Mode,
+    ) -> Result<Vec<DenialsView>, Fault> {
+        let message = AcceptConfigsRequest {
+            group: self.change.group.to_string(),
+            reason,
+            dry_run: mode == Mode::DryRun,
+        };
+        Ok(into_message(request.config_client().accept(message).await)?.accepted)
+    }
+
+    async fn preview_undo(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        let details = self.send_undo(request, String::new(), Mode::DryRun).await?;
+        let ChangeId { group, number } = &self.change;
+        let mut command = SuggestedCommand::new("undo").arg(number);
+        for plugin in &self.plugins {
+            command = command.arg("--plugin").arg(plugin);
+        }
+        Ok(Preview {
+            title: format!("undo change {number} in group {group}"),
+            text: details
+                .undone
+                .as_ref()
+                .map(|undone| self.describe_undone(undone))
+                .unwrap_or_default(),
+            steps: details
+                .change
+                .as_ref()
+                .map(|plan| ChangeSteps::new(plan, &details.steps, request)),
+            warnings: list_warnings(&details),
+            command: command.group(group).to_string(),
+            back: self.change.address(),
+            terms: list_terms(&details).join("\n"),
+            ..Preview::default()
+        })
+    }
+
+    fn describe_undone(&self, undone: &ChangeView) -> String {
+        let mut text = change_title(undone);
+        if !undone.author.is_empty() {
+            text += &format!(", by {}", undone.author);
+        }
+        if !undone.reason.is_empty() {
+            text += &format!(", “{}”", clip(&undone.reason));
+        }
+        for line in undone.lines() {
+            text += &format!("\n  {line}");
+        }
+        let part = if self.plugins.is_empty() {
+            "this change".to_owned()
+        } else {
+            format!("only what this change did to {}", self.plugins.join(", "))
+        };
+        format!("{text}\n\nThe undo takes back {part}. Later changes stay.")
+    }
+
+    async fn preview_accept(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        let denials = self
+            .send_accept(request, String::new(), Mode::DryRun)
+            .await?;
+        let group = &self.change.group;
+        let revisions: Vec<_> = denials.iter().map(|denial| denial.revision).collect();
+        let text = if denials.is_empty() {
+            "The group has no denials to accept."
+        } else {
+            "The configurations stay in Kong, and kctl no longer reports these denials."
+        };
+        Ok(Preview {
+            title: format!("accept the denials in group {group}"),
+            text: text.into(),
+            warnings: denials.iter().map(|denial| clip(&denial.message)).collect(),
+            command: SuggestedCommand::new("config accept")
+                .group(group)
+                .to_string(),
+            back: self.change.address(),
+            // The call covers the whole group, so a further denial needs a new preview.
+            terms: format!("{revisions:?}"),
+            ..Preview::default()
+        })
+    }
+}
+
+/// The warnings of the undo and of its operations, each once.
+fn list_warnings(details: &ChangeDetails) -> Vec<String> {
+    let mut warnings = details.warnings.clone();
+    let operations = details.steps.iter().flat_map(|step| &step.operations);
+    for warning in operations.flat_map(|accepted| &accepted.warnings) {
+        if !warnings.contains(warning) {
+            warnings.push(warning.clone());
+        }
+    }
+    warnings
+}
+
+/// The steps, releases and values that the person agrees to.
+fn list_terms(details: &ChangeDetails) -> Vec<String> {
+    let mut terms: Vec<String> = details
+        .change
+        .iter()
+        .flat_map(ChangeView::lines)
+        .cloned()
+        .collect();
+    for step in &details.steps {
+        terms.push(format!("{:?}", step.configs));
+        for accepted in &step.operations {
+            terms.extend(describe_plan(accepted));
+            terms.extend(accepted.operation.as_ref().map(|plan| plan.digest.clone()));
+        }
+    }
+    terms
+}
+
+impl Action for ChangeAction {
+    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        let verb = match request.verb.as_str() {
+            "undo" => Verb::Undo,
+            "accept" => Verb::Accept,
+            _ => return Err(no_such_verb(request)),
+        };
+        Ok(Self {
+            verb,
+            change: ChangeId::from_request(request)?,
+            plugins: request
+                .query
+                .plugin
+                .split_terminator(',')
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+
+    async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
+        match self.verb {
+            Verb::Undo => self.preview_undo(request).await,
+            Verb::Accept => self.preview_accept(request).await,
+        }
+    }
+
+    async fn perform(&self, request: &PageRequest, reason: String) -> Result<String, Fault> {
+        match self.verb {
+            Verb::Undo => {
+                let started = self.send_undo(request, reason, Mode::Commit).await?.change;
+                Ok(started.map_or_else(
+                    || self.change.address(),
+                    |undo| link::change(&undo.group, undo.id),
+                ))
+            }
+            Verb::Accept => {
+                self.send_accept(request, reason, Mode::Commit).await?;
+                Ok(self.change.address())
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! `/history/{id}?group=G`: one change, with its steps, its values and what is missing.
+//!
+//! The change comes from this member's state, so the page works without a leader. The values of
+//! configurations come from the leader, which masks the secret ones.
+
+use askama::Template;
+use kctl_admission::request::parse_group;
+use kctl_core::state::changes;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
+use kctl_shared::suggestion::SuggestedCommand;
+
+use super::PageRequest;
+use super::advice::Advice;
+use super::attention::Attention;
+use super::badge::StateBadge;
+use super::change_steps::ChangeSteps;
+use super::code::CodeLink;
+use super::frame::{Content, Page};
+use super::history::{change_title, is_blamed, outcome_badge, undo_button};
+use super::link::{self, Buttons};
+use super::moment::Moment;
+use super::operation::OperationCard;
+use super::request::Cached;
+
+/// Most problems, and most running operations, that get a card.
+const MAX_CARDS: usize = 5;
+
+/// The change that a request names.
+#[derive(Debug)]
+pub(super) struct ChangeId {
+    pub group: GroupName,
+    pub number: u32,
+}
+
+impl ChangeId {
+    pub fn from_request(request: &PageRequest) -> Result<Self, Fault> {
+        let group = parse_group(&request.query.group)?;
+        match request.name.parse::<u32>() {
+            // To the API, 0 means the newest change. An address must keep its meaning.
+            Ok(number) if number > 0 => Ok(Self { group, number }),
+            _ => {
+                let message = format!("{:?} is not the id of a change", request.name);
+                Err(Fault::new(Code::REVISION_NOT_FOUND, message)
+                    .hint(SuggestedCommand::new("history").group(&group)))
+            }
+        }
+    }
+
+    pub fn address(&self) -> String {
+        link::change(self.group.as_str(), self.number)
+    }
+}
+
+/// The cache that a live page keeps between renderings.
+#[derive(Default)]
+pub(super) struct Change {
+    /// Keyed by this member's view of the change.
+    details: Cached<Option<ChangeView>, ChangeDetails>,
+}
+
+#[derive(Template)]
+#[template(path = "change.html")]
+struct ChangePage<'a> {
+    change: &'a ChangeView,
+    badge: StateBadge<'a>,
+    buttons: Buttons,
+    problems: Attention<'a>,
+    running: Vec<OperationCard<'a>>,
+    steps: ChangeSteps,
+    /// Why the values of its configurations are not shown.
+    values_fault: Option<&'a Fault>,
+    command: Advice,
+}
+
+impl Page for Change {
+    async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
+        let ChangeId { group, number } = ChangeId::from_request(request)?;
+        request.viewer.ensure_may_read(group.as_str())?;
+        let kept = request.reads().changes(group.as_str());
+        let local = kept.into_iter().find(|change| change.id == number);
+
+        let mut client = request.change_client();
+        let call = client.get(GetChangeRequest {
+            group: group.to_string(),
+            id: number,
+            brief: false,
+        });
+        let details = self.details.get(local.clone(), call).await;
+        // Right after a confirmation, a follower may not have the new change yet.
+        let change = local
+            .or_else(|| details.as_ref().ok()?.change.clone())
+            .ok_or_else(|| changes::not_found(&group, number))?;
+
+        let page = ChangePage::new(&change, details, request);
+        let title = format!(
+            "{} {}, {}",
+            page.badge.symbol,
+            change_title(&change),
+            page.badge.text
+        );
+        Ok(Content::new(title, &page))
+    }
+}
+
+impl<'a> ChangePage<'a> {
+    fn new(
+        change: &'a ChangeView,
+        details: &'a Result<ChangeDetails, Fault>,
+        request: &'a PageRequest,
+    ) -> Self {
+        let problems = request
+            .view
+            .attention
+            .iter()
+            .filter(|problem| is_blamed(change, problem));
+        let step_details = details
+            .as_ref()
+            .map_or(&[][..], |details| details.steps.as_slice());
+        let has_values = change.steps.iter().any(|step| step.revision > 0);
+        let command = SuggestedCommand::new("history")
+            .arg(change.id)
+            .group(&change.group);
+        Self {
+            change,
+            badge: outcome_badge(change, request),
+            buttons: undo_button(change, request),
+            problems: Attention::new(problems.take(MAX_CARDS), request),
+            running: request
+                .running_operations()
+                .filter(|operation| {
+                    operation.group == change.group && operation.change == change.id
+                })
+                .take(MAX_CARDS)
+                .map(|operation| OperationCard::new(operation, request))
+                .collect(),
+            steps: ChangeSteps::new(change, step_details, request),
+            values_fault: details.as_ref().err().filter(|_| has_values),
+            command: Advice::new(&command.to_string()),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The list of changes, newest first, each with its undo. It is the page `/history`, and a part of
+//! the overview and of each plugin's page.
+
+use std::cmp::Reverse;
+
+use askama::Template;
+use kctl_shared::change::ChangeOutcome;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{AttentionView, ChangeView};
+
+use super::PageRequest;
+use super::attention::problem_badge;
+use super::badge::{StateBadge, Tone};
+use super::code::CodeLink;
+use super::frame::{Content, clip};
+use super::link::{self, Buttons};
+use super::moment::{Moment, millis};
+use super::paging::Paging;
+use super::request::matches_filter;
+
+const PAGE_SIZE: usize = 50;
+/// Releases and configurations that a row names. The page of the change has the rest.
+const MAX_LINES: usize = 4;
+
+#[derive(Debug, Template)]
+#[template(path = "change_list.html")]
+pub(super) struct ChangeList<'a> {
+    rows: Vec<Row<'a>>,
+    has_groups: bool,
+}
+
+#[derive(Debug)]
+struct Row<'a> {
+    change: &'a ChangeView,
+    badge: StateBadge<'a>,
+    lines: Vec<&'a String>,
+    /// Number of lines that are not shown.
+    more: usize,
+    buttons: Buttons,
+}
+
+impl<'a> ChangeList<'a> {
+    pub fn new(changes: impl IntoIterator<Item = &'a ChangeView>, request: &PageRequest) -> Self {
+        let rows = changes.into_iter().map(|change| Row {
+            change,
+            badge: outcome_badge(change, request),
+            lines: change.lines().take(MAX_LINES).collect(),
+            more: change.lines().skip(MAX_LINES).count(),
+            buttons: undo_button(change, request),
+        });
+        Self {
+            rows: rows.collect(),
+            has_groups: request.view.groups.len() > 1,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+}
+
+/// E.g. `Change 7: apply` or `Change 8: undo of 7`.
+pub(super) fn change_title(change: &ChangeView) -> String {
+    match change.undoes {
+        0 => format!("Change {}: {}", change.id, change.kind),
+        undone => format!("Change {}: undo of {undone}", change.id),
+    }
+}
+
+/// Whether the fix of the problem is to undo this change, or a part of it.
+pub(super) fn is_blamed(change: &ChangeView, problem: &AttentionView) -> bool {
+    problem
+        .undo
+        .as_ref()
+        .is_some_and(|undo| undo.id == change.id && undo.group == change.group)
+}
+
+/// A change that succeeded loses its check mark while a problem suggests its undo.
+pub(super) fn outcome_badge<'a>(change: &'a ChangeView, request: &PageRequest) -> StateBadge<'a> {
+    let mut problems = request.view.attention.iter();
+    if change.outcome == ChangeOutcome::Succeeded
+        && let Some(problem) = problems.find(|problem| is_blamed(change, problem))
+    {
+        return problem_badge(problem, "suspected");
+    }
+    let (tone, symbol) = match ChangeOutcome::parse(&change.outcome) {
+        Some(ChangeOutcome::Running) => (Tone::Busy, "◐"),
+        Some(ChangeOutcome::Succeeded) => (Tone::Good, "✔"),
+        Some(ChangeOutcome::Partial) => (Tone::Warn, "▲"),
+        Some(ChangeOutcome::Failed) => (Tone::Bad, "✖"),
+        Some(ChangeOutcome::Undone) => (Tone::Idle, "↺"),
+        None => (Tone::Idle, "?"),
+    };
+    StateBadge {
+        tone,
+        symbol,
+        text: &change.outcome,
+    }
+}
+
+pub(super) fn undo_button(change: &ChangeView, request: &PageRequest) -> Buttons {
+    if !change.undoable || !request.viewer.may_change(&change.group) {
+        return Buttons::default();
+    }
+    let address = link::change_action(&change.group, change.id, "undo", &[]);
+    Buttons(vec![("undo", address)])
+}
+
+/// The changes that the viewer may read, newest first. An empty `group` or `plugin` selects all.
+pub(super) fn list_changes(request: &PageRequest, group: &str, plugin: &str) -> Vec<ChangeView> {
+    let mut changes: Vec<_> = request
+        .view
+        .groups
+        .iter()
+        .filter(|view| matches_filter(group, &view.name) && request.viewer.may_read(&view.name))
+        .flat_map(|view| request.reads().changes(&view.name))
+        .filter(|change| plugin.is_empty() || change.touches(plugin))
+        .collect();
+    // One group keeps the order of its ids, whatever the clocks of its leaders said.
+    if changes
+        .iter()
+        .any(|change| change.group != changes[0].group)
+    {
+        changes.sort_by_key(|change| Reverse(millis(&change.created_at)));
+    }
+    changes
+}
+
+#[derive(Template)]
+#[template(path = "history.html")]
+struct HistoryPage<'a> {
+    group: &'a str,
+    plugin: &'a str,
+    changes: ChangeList<'a>,
+    paging: Paging,
+    records_changes: bool,
+}
+
+/// `/history`.
+pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
+    let group = request.query.group.trim();
+    let plugin = request.query.plugin.trim();
+    if !group.is_empty() {
+        request.viewer.ensure_may_read(group)?;
+    }
+    let (changes, paging) =
+        Paging::paginate(list_changes(request, group, plugin), PAGE_SIZE, request);
+    let page = HistoryPage {
+        group,
+        plugin,
+        changes: ChangeList::new(&changes, request),
+        paging,
+        records_changes: request.records_changes(),
+    };
+    Ok(Content::new("History", &page))
+}

@@ -247,7 +247,7 @@ impl Browser {
     /// Checks that the page fits a phone. With `KCTL_TEST_SCREENSHOTS=DIR`, also saves pictures of
     /// it there.
     pub fn check_layout(&self, name: &str) {
-        for (device, width, scheme) in [("phone", 375, "dark"), ("desktop", 1280, "light")] {
+        for (device, width, scheme) in [("phone", 360, "dark"), ("desktop", 1280, "light")] {
             let screen =
                 json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
             self.devtools("Emulation.setDeviceMetricsOverride", screen);
@@ -271,6 +271,17 @@ impl Browser {
                 false,
                 "a list of {name} is cut off on a {device}"
             );
+
+            if device == "phone" {
+                let off_screen = "return [...document.querySelectorAll('.word, .button')]\
+                    .filter(e => e.getBoundingClientRect().right > innerWidth)\
+                    .map(e => e.textContent)";
+                assert_eq!(
+                    self.run_script(off_screen),
+                    json!([]),
+                    "states or buttons of {name} are off the screen"
+                );
+            }
 
             if let Some(dir) = std::env::var_os("KCTL_TEST_SCREENSHOTS") {
                 let clip = json!({"x": 0, "y": 0, "width": width, "height": size[1], "scale": 1});

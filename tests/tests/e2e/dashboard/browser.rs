@@ -221,6 +221,10 @@ fn assert_audit_page_shows_actions(cluster: &Cluster, browser: &Browser) {
     assert!(browser.text(".log").contains(str_field(&identity, "name")));
     assert!(browser.text(".log").contains(MARKUP));
 
+    assert!(browser.text(".log").contains("undo shown"));
+    let digest = cluster.newest_operation()["digest"].clone();
+    assert!(!browser.text(".log").contains(digest.as_str().unwrap()));
+
     browser.check_layout("audit");
     assert!(!browser.text(".log").contains("control-plane"));
     browser.open_path("/audit?by=all&plugin=shown");
@@ -388,7 +392,14 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         assert!(browser.text("#link").contains("not live"));
 
         reload_until(&page, ".waits", "_PAUSED");
-        for path in [&page, "/", "/nodes/kong-1", "/plugins/shown", "/groups"] {
+        for path in [
+            &page,
+            "/",
+            "/nodes/kong-1",
+            "/plugins/shown",
+            "/groups",
+            "/history",
+        ] {
             browser.open_path(path);
             assert_eq!(browser.text(BUTTONS), "", "{role:?} {path}");
             assert_eq!(browser.text(".error"), "", "{role:?} {path}");
@@ -401,6 +412,13 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         };
         assert!(browser.text(".error").contains(code));
         assert!(browser.text("form.confirm").is_empty());
+        browser.open_path("/history/1/undo");
+        assert!(browser.text(".error").contains(code));
+        for path in ["/", "/history", "/history/1"] {
+            browser.open_path(path);
+            let shows_change = browser.text("main").contains("Change 1: install");
+            assert_eq!(shows_change, role == ["viewer"], "{role:?} {path}");
+        }
         browser.open_path("/");
         browser.click("Log out");
         browser.wait_for_text("h1", "Log in");
@@ -441,4 +459,85 @@ fn buttons_follow_the_role_and_work_without_javascript() {
     );
     browser.wait_for_text("h1", "Operation");
     reload_until(&page, ".operation header", "▲ Succeeded in part");
+
+    // The undo of a first install is a removal. The follower shows the new change at once.
+    browser.click("change 1");
+    reload_until("/history/1", "[data-key=missing]", "kong-3");
+    browser.click("undo");
+    confirm(&browser, "Removing will", "");
+    assert_eq!(browser.text("h1"), "Change 2: undo of 1");
+}
+
+#[test]
+fn the_button_on_the_first_page_ends_the_errors_of_a_release() {
+    let Some(browser) = Browser::start(Scripts::On) else {
+        return;
+    };
+    let cluster = Cluster::start(1, 2);
+    cluster
+        .install(&plugins::working(cluster.temp(), "late", "1.0.0"))
+        .ok();
+    let upstream = WebServer::start(cluster.temp(), None);
+    upstream.respond_with(200);
+    use_on_route_to(&cluster, "late", &upstream.url);
+
+    // Only `Clients` send a key, and they start after both changes have succeeded.
+    let code = "function Handler:access(conf) \
+        if kong.request.get_query_arg('key') then return conf.limits.minute end end";
+    let upgrade = plugins::with_live_code(cluster.temp(), "late", "1.1.0", code);
+    cluster.install_with(&upgrade, &["-m", MARKUP]).ok();
+    cluster
+        .kctl(&[
+            "config",
+            "set",
+            "correlation-id",
+            "header_name=x-trace",
+            "-y",
+        ])
+        .ok();
+    let _proxy = Proxy::open(&cluster, &browser);
+    let clients = Clients::start(&cluster.nodes());
+
+    browser.wait_for_text("#attention .subject", "late change 2");
+    browser.wait_for_text("#plugins", "✖ throwing");
+    browser.wait_for_text("#changes", "Change 2: install ✖ suspected");
+    assert!(browser.text("#changes").contains(MARKUP));
+    browser.check_layout("incident");
+
+    // The first button is the problem's, and not that of the newest change.
+    browser.click("undo");
+    browser.wait_for_text(".change-steps", "downgrade late 1.0.0 from 1.1.0");
+    assert!(browser.text(".plan").contains(MARKUP));
+    browser.check_layout("undo-change");
+    browser.click("undo");
+    browser.wait_for_text(".title", "Change 4: undo of 2 ✔ succeeded");
+    browser.check_layout("rescue");
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
+    clients.wait_for_more_requests(2);
+    assert!(!clients.take_errors().is_empty());
+    clients.wait_for_more_requests(10);
+    assert!(clients.take_errors().is_empty());
+
+    // The undo of that undo would bring the errors back.
+    assert_eq!(browser.text(".title .button"), "");
+    browser.open_path("/history/4/undo");
+    browser.wait_for_text(".error", "UNDO_RETURNS_TO_HARM");
+    browser.check_layout("undo-refused");
+
+    assert_later_change_is_kept(&browser);
+    assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
+}
+
+/// Follows the links from the history to the configuration of one of Kong's own plugins.
+fn assert_later_change_is_kept(browser: &Browser) {
+    browser.click("History");
+    browser.wait_for_text(".changes", "Change 2: install ↺ undone");
+    browser.check_layout("history");
+    browser.click("Change 3: configure");
+    browser.wait_for_text(".values ins", "x-trace");
+    browser.check_layout("change");
+    browser.click("correlation-id");
+    browser.wait_for_text("[data-key=configs]", "x-trace");
+    browser.wait_for_text(".changes", "Change 3: configure ✔ succeeded");
+    browser.check_layout("configured-plugin");
 }

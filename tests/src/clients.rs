@@ -25,7 +25,7 @@ pub struct Clients {
 
 impl Clients {
     pub fn start(nodes: &[DevNode]) -> Self {
-        Self::start_with(nodes, send_bare_request)
+        Self::start_with(nodes, |url| send_bare_request(url, ""))
     }
 
     /// `send` makes one request for a URL with a query, and returns its status.
@@ -36,19 +36,24 @@ impl Clients {
 
     /// Sends up to `per_second` requests for a path and query, one after the other.
     pub fn start_at_rate(nodes: &[DevNode], target: &str, per_second: u32) -> Self {
-        Self::spawn(
-            nodes,
-            target,
-            Duration::from_secs(1) / per_second,
-            send_bare_request,
-        )
+        Self::spawn(nodes, target, Duration::from_secs(1) / per_second, |url| {
+            send_bare_request(url, "")
+        })
+    }
+
+    /// Sends requests for a path with further header lines, each of which ends with CRLF.
+    pub fn start_with_headers(nodes: &[DevNode], target: &str, headers: &str) -> Self {
+        let headers = headers.to_owned();
+        Self::spawn(nodes, target, REQUEST_INTERVAL, move |url| {
+            send_bare_request(url, &headers)
+        })
     }
 
     fn spawn(
         nodes: &[DevNode],
         target: &str,
         interval: Duration,
-        send: fn(&str) -> Option<u16>,
+        send: impl Fn(&str) -> Option<u16> + Clone + Send + 'static,
     ) -> Self {
         let should_stop = Arc::new(AtomicBool::new(false));
         let error_times: Arc<Mutex<Vec<Instant>>> = Arc::default();
@@ -61,6 +66,7 @@ impl Clients {
             let url = format!("{}{target}", node.proxy);
             let should_stop = Arc::clone(&should_stop);
             let error_times = Arc::clone(&error_times);
+            let send = send.clone();
             threads.push(thread::spawn(move || {
                 while !should_stop.load(Ordering::Relaxed) {
                     let sent_at = Instant::now();
@@ -105,11 +111,12 @@ impl Clients {
 }
 
 /// Costs far less processor time than a request through an HTTP client.
-fn send_bare_request(url: &str) -> Option<u16> {
+fn send_bare_request(url: &str, headers: &str) -> Option<u16> {
     let (address, path) = url.strip_prefix("http://")?.split_once('/')?;
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
-    let request = format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let request =
+        format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;

@@ -13,6 +13,7 @@
 
 mod checks;
 mod gateway;
+mod history;
 mod model;
 mod releases;
 mod script;
@@ -20,11 +21,14 @@ mod user;
 mod websockets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Once;
+use std::time::Instant;
 
+use kctl_tests::cluster::use_kctl_binary;
 use kctl_tests::go;
 use kctl_tests::random::env_number;
 
-use script::{Language, Script};
+use script::{Command, Language, Repertoire, Script};
 use user::User;
 
 /// The length of the sequences with fixed seeds.
@@ -47,17 +51,29 @@ impl Failure {
     }
 }
 
+/// Lets `KCTL_TEST_EXECUTABLE` replace this build, as the command, the member and the agents.
+fn choose_executable() {
+    static CHOICE: Once = Once::new();
+    if let Some(path) = std::env::var_os("KCTL_TEST_EXECUTABLE") {
+        CHOICE.call_once(|| use_kctl_binary(path.into()));
+    }
+}
+
+/// Runs the commands, and at the end checks the [`history`].
 fn run_script(script: &Script) -> Result<(), Failure> {
+    choose_executable();
+    let mut commands = script.commands.clone();
+    commands.push(Command::History);
     let mut user = User::start(script.setup);
     let mut command_lines = Vec::new();
-    for command in &script.commands {
+    for command in &commands {
         let outcome = catch_unwind(AssertUnwindSafe(|| user.run(*command)));
         command_lines.push(user.take_command_lines());
         if let Err(panic) = outcome {
             user.gateway.print_logs();
             let script = Script {
                 setup: script.setup,
-                commands: script.commands[..command_lines.len()].to_vec(),
+                commands: commands[..command_lines.len()].to_vec(),
             };
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             return Err(Failure {
@@ -95,11 +111,14 @@ fn assert_passes(script: &Script) {
     if script.setup.language == Language::Go && !go::can_build() {
         return;
     }
+    let start = Instant::now();
     let Err(failure) = run_script(script) else {
         println!(
-            "{} commands passed on: {}",
+            "{} commands passed in {:.0?} on {}: {}",
             script.commands.len(),
-            script.setup
+            start.elapsed(),
+            script.setup,
+            script.describe_counts()
         );
         return;
     };
@@ -125,7 +144,7 @@ macro_rules! fixed_seeds {
     ($($name:ident: $seed:literal,)+) => { $(
         #[test]
         fn $name() {
-            assert_passes(&Script::random($seed, COMMANDS));
+            assert_passes(&Script::random($seed, COMMANDS, Repertoire::Basic));
         }
     )+ };
 }
@@ -199,13 +218,39 @@ fn a_given_priority_follows_upgrades_files_and_undos() {
 }
 
 #[test]
+fn config_undo_does_not_return_to_a_value_that_threw() {
+    assert_passes(&Script::parse(
+        "db-less cluster lua few-routes short-requests
+         apply-neighbours set-throwing-key undo-config-to-harm",
+    ));
+}
+
+#[test]
+fn the_fix_ends_the_harm_of_a_release_that_came_with_values() {
+    assert_passes(&Script::parse(
+        "postgres cluster lua few-routes short-requests
+         apply-neighbours apply-latent trigger-and-fix undo-to-harm",
+    ));
+}
+
+#[test]
+fn whole_changes_survive_signals_and_are_undone_in_any_order() {
+    assert_passes(&Script::parse(
+        "hybrid cluster lua few-routes short-requests
+         apply-neighbours interrupt-apply interrupt-undo set-latent-key set-right-key
+         trigger-and-fix undo-older undo-rejected",
+    ));
+}
+
+#[test]
 #[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
     let first = env_number("KCTL_TEST_SEED", 0);
     let length = env_number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
     for seed in first..first + env_number("KCTL_TEST_SEQUENCES", 40) {
-        println!("seed {seed}");
-        assert_passes(&Script::random(seed, length));
+        let script = Script::random(seed, length, Repertoire::All);
+        println!("seed {seed}: {}", script.setup);
+        assert_passes(&script);
     }
 }
 

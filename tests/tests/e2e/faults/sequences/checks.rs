@@ -15,7 +15,7 @@ use kctl_tests::wait::within;
 use serde_json::Value;
 
 use super::gateway::Gateway;
-use super::model::{DEFAULT_EXTRA, Model, PRIORITY_BOUNDARY, Release, Route};
+use super::model::{DEFAULT_EXTRA, Model, PRIORITY_BOUNDARY, Plugin, Release, Route};
 use super::releases::HEADER;
 use super::script::Language;
 use super::websockets::send;
@@ -55,7 +55,8 @@ fn send_request(node: &DevNode, route: Route, key: &str) -> Answer {
 /// The test plugin accepts only the route's configured key. In Lua, it also reports its version and
 /// its field `extra` in a header. Without the plugin, every request passes.
 fn predict_answer(model: &Model, language: Language, route: Route, key: &str) -> Answer {
-    let Some((release, config)) = model.release().zip(model.config(route)) else {
+    let language = route.plugin().language(language);
+    let Some((release, config)) = model.running(route.plugin()).zip(model.config(route)) else {
         return Answer {
             status: 200,
             header: None,
@@ -87,7 +88,10 @@ pub fn record_answers(gateway: &Gateway, model: &Model) -> Vec<Answer> {
 /// The first answer of a proxy that differs from the model.
 pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
     for node in gateway.proxies() {
-        for &route in Route::ALL {
+        for &route in Route::ALL
+            .iter()
+            .filter(|route| model.is_in_play(route.plugin()))
+        {
             let right_key = model.config(route).map_or("none", |config| &config.key);
             for key in [right_key, "wrong"].repeat(REPEATS) {
                 let expected = predict_answer(model, gateway.setup.language, route, key);
@@ -104,20 +108,43 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
     None
 }
 
+/// Panics with `violation` if an answer differs from the model.
+pub fn assert_answers(gateway: &Gateway, model: &Model, violation: &str) {
+    if let Some(wrong) = find_wrong_answer(gateway, model) {
+        panic!("{violation}\n{wrong}");
+    }
+}
+
+/// Whether a proxy answers a request that has these header lines with 5xx.
+pub fn has_server_errors(gateway: &Gateway, route: Route, headers: &str) -> bool {
+    let headers = format!("Connection: close\r\n{headers}");
+    gateway.proxies().iter().any(|node| {
+        (0..REPEATS).any(|_| {
+            let (_, head) = send(node, route.as_str(), &headers);
+            head.starts_with("http/1.1 5")
+        })
+    })
+}
+
 /// Checks that clients get what the model predicts. This does not wait, because a command may
 /// end only when its result is served.
 pub fn assert_served(gateway: &Gateway, model: &Model) {
-    if let Some(wrong) = find_wrong_answer(gateway, model) {
-        panic!("clients do not get what the model says\n{wrong}");
-    }
+    assert_answers(gateway, model, "clients do not get what the model says");
 
-    // The plugin in Go does not tell its version to clients.
-    let loaded = gateway.cluster().loaded_version(&gateway.nodes[0], NAME);
-    assert_eq!(
-        loaded,
-        model.release().map(Release::version),
-        "Kong runs another release"
-    );
+    // A plugin in Go or without configurations does not tell its version to clients.
+    for &plugin in Plugin::ALL
+        .iter()
+        .filter(|plugin| model.is_in_play(**plugin))
+    {
+        let loaded = gateway
+            .cluster()
+            .loaded_version(&gateway.nodes[0], plugin.as_str());
+        assert_eq!(
+            loaded,
+            model.running(plugin).map(Release::version),
+            "Kong runs another release of {plugin}"
+        );
+    }
     let priority = gateway.cluster().loaded_priority(&gateway.nodes[0], NAME);
     assert_eq!(
         priority.filter(|priority| *priority > PRIORITY_BOUNDARY),
@@ -126,12 +153,20 @@ pub fn assert_served(gateway: &Gateway, model: &Model) {
     );
 }
 
+/// The elements of a JSON list, which may be absent.
+pub fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The content of a JSON string, which may be absent.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
 /// The codes of the problems that `status` names.
 pub fn problem_codes(status: &Value) -> Vec<&str> {
-    status["attention"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    items(&status["attention"])
+        .iter()
         .filter_map(|item| item["code"].as_str())
         .collect()
 }
@@ -166,8 +201,8 @@ pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
 
 /// Checks the commands that `status` suggests as the fix of each problem.
 pub fn assert_fixes_parse(status: &Value) {
-    for item in status["attention"].as_array().into_iter().flatten() {
-        assert_commands_parse(item["fix"].as_str().unwrap_or_default());
+    for item in items(&status["attention"]) {
+        assert_commands_parse(text(&item["fix"]));
     }
 }
 
@@ -190,7 +225,7 @@ pub fn assert_commands_parse(text: &str) {
 }
 
 /// The arguments of the kctl commands in a text.
-fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
+pub fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
     find_commands(text).filter_map(|command| command.text.strip_prefix("kctl "))
 }
 

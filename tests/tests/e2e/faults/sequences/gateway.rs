@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
 use kctl_tests::kong_nodes::restart_with_settings;
@@ -122,15 +123,23 @@ impl Gateway {
         }
     }
 
-    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
+    pub fn command(&self, args: &[&str]) -> Command {
         match &self.kongs {
-            Kongs::Cluster(cluster) => cluster.kctl(args),
-            Kongs::Local(local_kong) => local_kong.kctl(args),
+            Kongs::Cluster(cluster) => cluster.command(args),
+            Kongs::Local(local_kong) => local_kong.command(args),
         }
     }
 
+    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
+        self.command(args).output().unwrap().into()
+    }
+
+    pub fn json(&self, args: &[&str]) -> Value {
+        serde_json::from_str(&self.kctl(&[args, &["-o", "json"]].concat()).ok()).unwrap()
+    }
+
     pub fn status(&self) -> Value {
-        serde_json::from_str(&self.kctl(&["status", "-o", "json"]).ok()).unwrap()
+        self.json(&["status"])
     }
 
     /// Restarts every Kong, after an upgrade of its package where it has one.

@@ -4,11 +4,21 @@
 //! The test plugin has two configuration fields. It answers 401 unless a request has the route's
 //! `key`. The field `extra` exists only in some releases, so that upgrades and undos change the
 //! schema. In Lua, the plugin also reports its version and `extra` in a response header.
+//!
+//! Beside this *main* plugin run two *neighbours*, each on a route of its own. They are always in
+//! Lua, and have only the field `key`.
+
+pub mod changes;
+pub mod neighbours;
+mod tests;
 
 use std::collections::BTreeMap;
 
 use kctl_shared::word_enum;
+use kctl_tests::random::SeededRng;
 
+use self::changes::{Change, Kind, State};
+use self::neighbours::LATENT_KEY;
 use super::script::{Command, Language, Setup, Store};
 
 pub const DEFAULT_EXTRA: u32 = 5;
@@ -25,6 +35,50 @@ word_enum! {
         Idle = "idle",
         /// kctl does not manage its configuration.
         ByHand = "by-hand",
+        Left = "left",
+        /// Its path must not begin with that of the busy route.
+        Right = "on-right",
+    }
+}
+
+impl Route {
+    pub fn plugin(self) -> Plugin {
+        match self {
+            Self::Busy | Self::Idle | Self::ByHand => Plugin::Main,
+            Self::Left => Plugin::Left,
+            Self::Right => Plugin::Right,
+        }
+    }
+}
+
+word_enum! {
+    #[derive(PartialOrd, Ord)]
+    pub enum Plugin {
+        /// It has the name of the fixtures' plugin in Go.
+        Main = "my-auth",
+        /// The neighbour that gets harmful values and latent flaws.
+        Left = "left-auth",
+        Right = "right-auth",
+    }
+}
+
+impl Plugin {
+    const NEIGHBOURS: [Self; 2] = [Self::Left, Self::Right];
+
+    fn routes(self) -> impl Iterator<Item = Route> {
+        Route::ALL
+            .iter()
+            .copied()
+            .filter(move |route| route.plugin() == self)
+    }
+
+    /// Its language in a setup whose main plugin is in `main`.
+    pub fn language(self, main: Language) -> Language {
+        if self == Self::Main {
+            main
+        } else {
+            Language::Lua
+        }
     }
 }
 
@@ -32,10 +86,13 @@ word_enum! {
 pub enum Flaw {
     Throws,
     DoesNotStart,
+    /// It throws only for requests with a certain header, so it passes all checks.
+    Latent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Release {
+    pub plugin: Plugin,
     number: u32,
     pub has_extra: bool,
     pub flaw: Option<Flaw>,
@@ -61,7 +118,7 @@ pub type Configs = BTreeMap<Route, Config>;
 /// A file for `kctl apply`.
 #[derive(Clone, Debug)]
 pub struct ApplyFile {
-    pub release: Release,
+    pub releases: Vec<Release>,
     pub configs: Configs,
 }
 
@@ -86,15 +143,25 @@ pub struct Model {
     setup: Setup,
     /// The number of the next command. New versions and values contain it, so they are unique.
     step: u32,
-    /// The plugin's revisions, oldest first.
-    history: Vec<Revision>,
+    /// A hash of the commands so far. It seeds the choices that a command's word leaves open.
+    seed: u64,
+    /// The revisions of each plugin, oldest first.
+    histories: BTreeMap<Plugin, Vec<Revision>>,
+    /// Oldest first, with those that kctl has forgotten.
+    pub changes: Vec<Change>,
+    /// The id of the change whose flaw has not shown yet.
+    latent_change: Option<usize>,
+    /// The releases of the left plugin that have had errors.
+    thrown_releases: Vec<Release>,
     pub is_disabled: bool,
-    /// Since a prune, only the next undo is sure to find its release.
-    has_pruned: bool,
+    /// How many changes preceded the last prune. It spares only the release for `plugin undo`.
+    changes_at_prune: usize,
     /// The configurations that kctl manages.
     configs: Configs,
     /// Their previous revision, which `config undo` restores.
     former_configs: Option<Configs>,
+    /// The previous revision was taken back for its harm.
+    are_former_configs_harmful: bool,
     /// The configuration of [`Route::ByHand`].
     by_hand: Option<Config>,
     /// The first file that was applied, which [`Command::ApplyFormer`] applies again.
@@ -106,28 +173,61 @@ impl Model {
         Self {
             setup,
             step: 1,
-            history: Vec::new(),
+            seed: 0,
+            histories: BTreeMap::new(),
+            changes: Vec::new(),
+            latent_change: None,
+            thrown_releases: Vec::new(),
             is_disabled: false,
-            has_pruned: false,
+            changes_at_prune: 0,
             configs: Configs::new(),
             former_configs: None,
+            are_former_configs_harmful: false,
             by_hand: None,
             oldest_file: None,
         }
     }
 
+    pub fn dice(&self) -> SeededRng {
+        SeededRng(self.seed)
+    }
+
+    /// Makes the same choice until the next command.
+    pub fn choose<T: Copy>(&self, candidates: impl IntoIterator<Item = T>) -> Option<T> {
+        let candidates = Vec::from_iter(candidates);
+        (!candidates.is_empty()).then(|| *self.dice().pick(&candidates))
+    }
+
+    fn history(&self, plugin: Plugin) -> &[Revision] {
+        self.histories.get(&plugin).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether any command may have changed the plugin.
+    pub fn is_in_play(&self, plugin: Plugin) -> bool {
+        plugin == Plugin::Main || self.histories.contains_key(&plugin)
+    }
+
+    fn installed(&self, plugin: Plugin) -> Option<Release> {
+        self.history(plugin).last()?.release()
+    }
+
     /// The release that Kong runs.
-    pub fn release(&self) -> Option<Release> {
-        if self.is_disabled {
+    pub fn running(&self, plugin: Plugin) -> Option<Release> {
+        if plugin == Plugin::Main && self.is_disabled {
             None
         } else {
-            self.history.last()?.release()
+            self.installed(plugin)
         }
+    }
+
+    /// The running release of the main plugin.
+    pub fn release(&self) -> Option<Release> {
+        self.running(Plugin::Main)
     }
 
     /// The configuration with which the plugin runs on the route; `None` if it does not run there.
     pub fn config(&self, route: Route) -> Option<&Config> {
-        self.release()?;
+        self.running(route.plugin())?;
         if route == Route::ByHand {
             self.by_hand.as_ref()
         } else {
@@ -152,6 +252,7 @@ impl Model {
     /// A new release with the schema of the running one.
     pub fn new_release(&self, flaw: Option<Flaw>) -> Release {
         Release {
+            plugin: Plugin::Main,
             number: self.step,
             has_extra: self.has_extra(),
             flaw,
@@ -200,24 +301,56 @@ impl Model {
             extra: release.has_extra.then(|| self.new_extra()),
         };
         ApplyFile {
-            release,
+            releases: vec![release],
             configs: [(Route::Busy, config)].into(),
         }
     }
 
-    /// The previous revision, unless that is a removal or a flawed release.
-    fn undo_target(&self) -> Option<Release> {
-        let [.., Revision::Installed(previous), _current] = self.history[..] else {
-            return None;
+    /// The release to which `plugin undo` would return.
+    fn undo_target(&self, plugin: Plugin) -> Option<Release> {
+        self.history(plugin).iter().nth_back(1)?.release()
+    }
+
+    fn can_undo_release(&self, plugin: Plugin) -> bool {
+        !self.may_seem_harmed(plugin)
+            && self.undo_target(plugin).is_some_and(|target| {
+                target.flaw.is_none() && Some(target) != self.installed(plugin)
+            })
+    }
+
+    /// Finds a plugin whose previous release was taken back for its harm.
+    pub fn find_rescued_plugin(&self) -> Option<Plugin> {
+        Plugin::ALL.iter().copied().find(|plugin| {
+            self.undo_target(*plugin)
+                .is_some_and(|target| target.flaw.is_some())
+        })
+    }
+
+    fn can_undo_configs(&self) -> bool {
+        let Some(former) = &self.former_configs else {
+            return false;
         };
-        previous.flaw.is_none().then_some(previous)
+        let mut edited_plugins = Route::ALL
+            .iter()
+            .filter(|route| former.get(*route) != self.configs.get(*route))
+            .map(|route| route.plugin());
+        !self.are_former_configs_harmful
+            && edited_plugins
+                .all(|plugin| self.installed(plugin).is_some() && !self.may_seem_harmed(plugin))
     }
 
     /// Whether a user would run the command now.
     pub fn allows(&self, command: Command) -> bool {
         if self.is_disabled {
-            return matches!(command, Command::Enable | Command::Restart | Command::Prune);
+            return matches!(
+                command,
+                Command::Enable | Command::Restart | Command::Prune | Command::History
+            );
         }
+        if self.latent_change.is_some() && !may_follow_latent_flaw(command) {
+            return false;
+        }
+        let history = self.history(Plugin::Main);
         let is_installed = self.release().is_some();
         let runs_on_busy_route = self.config(Route::Busy).is_some();
         match command {
@@ -226,8 +359,11 @@ impl Model {
             | Command::InstallBroken
             | Command::CanaryAndAbort
             | Command::Try
+            | Command::History
+            | Command::ApplyNeighbours
+            | Command::InterruptApply
             | Command::Apply => true,
-            Command::Restart | Command::Prune => !self.history.is_empty(),
+            Command::Restart | Command::Prune => !self.histories.is_empty(),
             Command::Enable => false,
             Command::SetKey
             | Command::SetIdleKey
@@ -246,23 +382,75 @@ impl Model {
             Command::ConfigureByHand => {
                 is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
             }
-            Command::UndoConfig => is_installed && self.former_configs.is_some(),
+            Command::UndoConfig => self.can_undo_configs(),
             Command::ApplyFormer => self.oldest_file.as_ref().is_some_and(|file| {
-                Some(file.release.number) != self.release().map(|release| release.number)
+                Some(file.releases[0].number) != self.release().map(|release| release.number)
             }),
-            Command::Undo | Command::UndoAndAbort => self
-                .undo_target()
-                .is_some_and(|target| Some(target) != self.release()),
+            Command::Undo | Command::UndoAndAbort => self.can_undo_release(Plugin::Main),
             Command::UndoToFirst => {
-                !self.has_pruned
-                    && (2..=KEPT_REVISIONS).contains(&self.history.len())
-                    && self.history[0].release() != self.release()
+                self.changes_at_prune == 0
+                    && (2..=KEPT_REVISIONS).contains(&history.len())
+                    && history[0].release() != self.release()
             }
+            Command::ApplyMixed | Command::SetRightKey => self.installed(Plugin::Right).is_some(),
+            Command::SetThrowingKey
+            | Command::SetLatentKey
+            | Command::ApplyLatent
+            | Command::DenyAndAccept => self.config(Route::Left).is_some(),
+            Command::TriggerAndFix => self.latent_change.is_some(),
+            Command::UndoNewest | Command::InterruptUndo => self.can_undo_newest(),
+            Command::UndoOlder => self.choose_older_change().is_some(),
+            Command::UndoRejected => self.choose_rejected_change().is_some(),
+            Command::PlanUndo => !self.changes.is_empty(),
+            Command::UndoNeighbours => Plugin::NEIGHBOURS
+                .into_iter()
+                .all(|plugin| self.can_undo_release(plugin)),
+            Command::UndoToHarm => self.find_rescued_plugin().is_some(),
+            Command::UndoConfigToHarm => self.are_former_configs_harmful,
         }
     }
 
     /// Updates the model to the state after `command`, which [`Self::allows`] must accept.
     pub fn advance(&mut self, command: Command) {
+        let before = self.state();
+        let recorded = self.changes.len();
+        self.perform(command);
+        // An undo of a whole change records itself, because it knows its target.
+        if self.changes.len() == recorded
+            && let Some(kind) = self.classify(command, &before)
+        {
+            self.record(kind, before, None);
+        }
+        if matches!(command, Command::ApplyLatent | Command::SetLatentKey) {
+            self.latent_change = Some(self.changes.len());
+        }
+        self.step += 1;
+        self.seed = self.dice().below(u64::MAX) ^ command as u64;
+    }
+
+    /// The kind of change that `command` has just made, if any.
+    fn classify(&self, command: Command, before: &State) -> Option<Kind> {
+        match command {
+            Command::Undo
+            | Command::UndoToFirst
+            | Command::UndoConfig
+            | Command::UndoNeighbours => Some(Kind::Undo),
+            _ if *before != self.state() => Some(Kind::Forward),
+            // `disable` begins a removal, which `enable` aborts.
+            Command::Disable
+            | Command::ChangeSchema
+            | Command::InstallThrowing
+            | Command::InstallBroken
+            | Command::FailRehearsal
+            | Command::CanaryAndAbort
+            | Command::UndoAndAbort
+            | Command::DetachAndAbort
+            | Command::SetThrowingKey => Some(Kind::RolledBack),
+            _ => None,
+        }
+    }
+
+    fn perform(&mut self, command: Command) {
         let key = self.new_key();
         let extra = self.new_extra();
         match command {
@@ -274,12 +462,7 @@ impl Model {
             // kctl rejects an upgrade that would drop a value that the user has chosen.
             Command::ChangeSchema if self.chosen_extra().is_some() => {}
             Command::ChangeSchema => self.install(self.new_release_with_other_schema()),
-            Command::HarmAndUndo => {
-                let harmful = self.new_release_with_extra(Some(Flaw::Throws));
-                let restored = self.release().unwrap();
-                self.history.push(Revision::Installed(harmful));
-                self.history.push(Revision::Installed(restored));
-            }
+            Command::HarmAndUndo => self.harm_and_undo(),
             Command::SetKey => self.edit_config(Route::Busy, |config| config.key = key),
             Command::SetIdleKey => self.edit_config(Route::Idle, |config| config.key = key),
             Command::SetExtra => self.edit_config(Route::Busy, |config| config.extra = Some(extra)),
@@ -291,17 +474,48 @@ impl Model {
             }
             Command::ConfigureByHand => self.by_hand = Some(Config { key, extra: None }),
             Command::UndoConfig => self.replace_configs(self.former_configs.clone().unwrap()),
-            Command::Apply => self.apply(self.new_file()),
-            Command::ApplyFormer => self.apply(self.oldest_file.clone().unwrap()),
+            Command::Apply => self.apply_and_prune(self.new_file()),
+            Command::ApplyFormer => self.apply_and_prune(self.oldest_file.clone().unwrap()),
             Command::Disable => self.is_disabled = true,
             Command::Enable => self.is_disabled = false,
-            Command::Remove | Command::ApplyEmpty => self.history.push(Revision::Removed),
-            Command::Prune => self.has_pruned = true,
-            Command::Undo => {
-                let target = self.undo_target().unwrap();
-                self.history.push(Revision::Installed(target));
+            Command::Remove => self.add_revision(Plugin::Main, Revision::Removed),
+            Command::ApplyEmpty => {
+                for plugin in self.state().releases.into_keys() {
+                    self.add_revision(plugin, Revision::Removed);
+                }
             }
-            Command::UndoToFirst => self.history.push(self.history[0]),
+            Command::Prune => self.changes_at_prune = self.changes.len(),
+            Command::Undo => self.undo_release(Plugin::Main),
+            Command::UndoToFirst => self.add_revision(Plugin::Main, self.history(Plugin::Main)[0]),
+            Command::InterruptApply if self.allows(Command::ApplyMixed) => {
+                self.perform(Command::ApplyMixed)
+            }
+            Command::ApplyNeighbours | Command::InterruptApply => {
+                self.apply(self.new_neighbours_file())
+            }
+            Command::ApplyMixed => {
+                self.apply(self.new_mixed_file());
+                self.add_revision(Plugin::Right, Revision::Removed);
+            }
+            Command::ApplyLatent => self.apply(self.new_latent_file()),
+            Command::SetRightKey => self.edit_config(Route::Right, |config| config.key = key),
+            Command::DenyAndAccept => self.edit_config(Route::Left, |config| config.key = key),
+            Command::SetLatentKey => {
+                let key = self.new_harmful_key(LATENT_KEY);
+                self.edit_config(Route::Left, |config| config.key = key);
+            }
+            Command::SetThrowingKey => {
+                self.mark_as_thrown();
+                self.are_former_configs_harmful = true;
+            }
+            Command::TriggerAndFix => self.fix_harm(),
+            Command::UndoNewest | Command::InterruptUndo => self.undo_change(self.changes.len()),
+            Command::UndoOlder => self.undo_change(self.choose_older_change().unwrap()),
+            Command::UndoNeighbours => {
+                for plugin in Plugin::NEIGHBOURS {
+                    self.undo_release(plugin);
+                }
+            }
             // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
             | Command::InstallBroken
@@ -311,41 +525,90 @@ impl Model {
             | Command::FailRehearsal
             | Command::DryRun
             | Command::Try
+            | Command::History
+            | Command::PlanUndo
+            | Command::UndoRejected
+            | Command::UndoToHarm
+            | Command::UndoConfigToHarm
             | Command::Restart => {}
         }
-        self.step += 1;
+    }
+
+    fn add_revision(&mut self, plugin: Plugin, revision: Revision) {
+        self.histories.entry(plugin).or_default().push(revision);
+    }
+
+    fn undo_release(&mut self, plugin: Plugin) {
+        let target = self.undo_target(plugin).unwrap();
+        self.add_revision(plugin, Revision::Installed(target));
+    }
+
+    fn harm_and_undo(&mut self) {
+        let healthy = self.state();
+        self.install(self.new_release_with_extra(Some(Flaw::Throws)));
+        self.record(Kind::Forward, healthy, None);
+
+        let harmful = self.state();
+        self.undo_release(Plugin::Main);
+        self.record(Kind::Rescue, harmful, Some(self.changes.len()));
     }
 
     fn install(&mut self, mut release: Release) {
+        let plugin = release.plugin;
         // An upgrade in Go keeps the options of the server.
         if self.setup.language == Language::Go
-            && let Some(installed) = self.release()
+            && let Some(installed) = self.installed(plugin)
         {
             release.priority = release.priority.or(installed.priority);
         }
         // An install after a removal starts without configurations. Only an undo restores them.
-        if self.release().is_none() {
-            self.configs.clear();
+        if self.installed(plugin).is_none() {
+            self.configs.retain(|route, _| route.plugin() != plugin);
             self.former_configs = None;
-            self.by_hand = None;
+            if plugin == Plugin::Main {
+                self.by_hand = None;
+            }
         }
-        self.history.push(Revision::Installed(release));
+        self.add_revision(plugin, Revision::Installed(release));
     }
 
-    fn apply(&mut self, mut file: ApplyFile) {
+    fn install_from(&mut self, file: &ApplyFile) {
+        for release in &file.releases {
+            // A file cannot state a priority, so the plugin keeps the given one.
+            let priority = self
+                .installed(release.plugin)
+                .and_then(|installed| installed.priority);
+            self.install(Release {
+                priority,
+                ..*release
+            });
+        }
+    }
+
+    fn apply(&mut self, file: ApplyFile) {
+        self.install_from(&file);
+        let mut configs = self.configs.clone();
+        configs.extend(file.configs);
+        self.replace_configs(configs);
+    }
+
+    /// Applies a file of the main plugin with `--prune`.
+    fn apply_and_prune(&mut self, mut file: ApplyFile) {
         if self.oldest_file.is_none() {
             self.oldest_file = Some(file.clone());
         }
-        // A file cannot state a priority, so the plugin keeps the given one.
-        file.release.priority = self.release().and_then(|installed| installed.priority);
-        self.install(file.release);
+        self.install_from(&file);
         // A file without the field leaves the remembered value of `extra` in place.
-        if !file.release.has_extra {
+        if !self.has_extra() {
             for (route, config) in &mut file.configs {
                 config.extra = self.configs.get(route).and_then(|former| former.extra);
             }
         }
-        self.replace_configs(file.configs);
+        // The configurations of a removed plugin stay for its undo.
+        let mut configs = self.configs.clone();
+        configs.retain(|route, _| self.installed(route.plugin()).is_none());
+        configs.extend(file.configs);
+        self.replace_configs(configs);
     }
 
     fn edit_config(&mut self, route: Route, change: impl FnOnce(&mut Config)) {
@@ -358,6 +621,23 @@ impl Model {
     fn replace_configs(&mut self, configs: Configs) {
         if configs != self.configs {
             self.former_configs = Some(std::mem::replace(&mut self.configs, configs));
+            self.are_former_configs_harmful = false;
         }
     }
+}
+
+/// Until a latent flaw shows, commands leave its plugin alone, so that only one fix is right.
+fn may_follow_latent_flaw(command: Command) -> bool {
+    matches!(
+        command,
+        Command::TriggerAndFix
+            | Command::Install
+            | Command::InstallBroken
+            | Command::SetKey
+            | Command::SetRightKey
+            | Command::Remove
+            | Command::Undo
+            | Command::Restart
+            | Command::History
+    )
 }

@@ -5,26 +5,30 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_tests::go::{self, Mode, NAME};
+use kctl_tests::go::{self, Mode};
 use kctl_tests::plugins;
 use serde_json::json;
 
-use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Release};
+use super::model::neighbours::{LATENT_KEY, THROWING_KEY};
+use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Plugin, Release};
 use super::script::Language;
 
 /// The header with the plugin's version and the value of `extra`.
 pub const HEADER: &str = "x-plugin";
+/// The header of the requests on which a latent flaw throws.
+pub const TRIGGER: &str = "x-trigger";
 
 pub fn write_release(root: &Path, language: Language, release: Release) -> PathBuf {
     let version = release.version();
-    match (language, release.flaw) {
+    match (release.plugin.language(language), release.flaw) {
         (Language::Go, None) => go::build(root, &version, Mode::Good),
         (Language::Go, Some(Flaw::Throws)) => go::build(root, &version, Mode::Panic),
         (Language::Go, Some(Flaw::DoesNotStart)) => go::build(root, &version, Mode::NoStart),
+        (Language::Go, Some(Flaw::Latent)) => unreachable!("only a neighbour has latent flaws"),
         (Language::Lua, _) => plugins::write(
             root,
-            &version,
-            NAME,
+            &format!("{}-{version}", release.plugin),
+            release.plugin.as_str(),
             Some(&handler(release)),
             Some(&schema(release)),
         ),
@@ -39,15 +43,18 @@ fn handler(release: Release) -> String {
         "'-'"
     };
     let flaw = match release.flaw {
-        None => "",
+        None | Some(Flaw::Latent) => "",
         Some(Flaw::Throws) => "function Handler:access() error('the release throws') end",
         Some(Flaw::DoesNotStart) => {
             "function Handler:init_worker() error('the release does not start') end"
         }
     };
+    let priority = 2000 + release.plugin as u32;
+    let traps = traps(release);
     format!(
-        "local Handler = {{ PRIORITY = 2000, VERSION = '{version}' }}
+        "local Handler = {{ PRIORITY = {priority}, VERSION = '{version}' }}
 function Handler:access(conf)
+  {traps}
   if kong.request.get_header('x-key') ~= conf.key then return kong.response.exit(401) end
 end
 function Handler:header_filter(conf)
@@ -57,6 +64,21 @@ end
 return Handler
 "
     )
+}
+
+/// The code that throws only for certain keys or requests.
+fn traps(release: Release) -> String {
+    let is_triggered = format!("kong.request.get_header('{TRIGGER}')");
+    if release.flaw == Some(Flaw::Latent) {
+        format!("if {is_triggered} then error('the release throws late') end")
+    } else if release.plugin == Plugin::Left {
+        format!(
+            "if conf.key:find('^{THROWING_KEY}') then error('the value throws') end
+  if conf.key:find('^{LATENT_KEY}') and {is_triggered} then error('the value throws late') end"
+        )
+    } else {
+        String::new()
+    }
 }
 
 fn schema(release: Release) -> String {
@@ -71,11 +93,15 @@ fn schema(release: Release) -> String {
 }
 
 pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf {
-    let version = file.release.version();
-    let source = write_release(root, language, file.release);
+    let version = file.releases[0].version();
+    let releases = file.releases.iter().map(|release| {
+        let source = write_release(root, language, *release);
+        json!({"name": release.plugin.as_str(), "version": release.version(), "source": source})
+    });
     let entries = file.configs.iter().map(|(route, config)| {
+        let name = route.plugin().as_str();
         let mut entry =
-            json!({"name": NAME, "route": route.as_str(), "config": {"key": config.key}});
+            json!({"name": name, "route": route.as_str(), "config": {"key": config.key}});
         if let Some(extra) = config.extra {
             entry["config"]["extra"] = extra.into();
         }
@@ -83,7 +109,7 @@ pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf 
     });
     let content = json!({
         "_format_version": "3.0",
-        "_kctl": {"plugins": [{"name": NAME, "version": version, "source": source}]},
+        "_kctl": {"plugins": Vec::from_iter(releases)},
         "plugins": Vec::from_iter(entries),
     });
 

@@ -71,6 +71,8 @@ word_enum! {
 }
 
 word_enum! {
+    /// New commands go to the end, so that the fixed seeds keep their scripts.
+    #[derive(PartialOrd, Ord)]
     pub enum Command {
         /// Installs a new release, with the same schema.
         Install = "install",
@@ -121,17 +123,79 @@ word_enum! {
         Undo = "undo",
         UndoToFirst = "undo-to-first",
         Restart = "restart",
+        /// Applies new releases and keys of both neighbours.
+        ApplyNeighbours = "apply-neighbours",
+        /// One `apply` changes releases and a key, and removes the right plugin.
+        ApplyMixed = "apply-mixed",
+        /// `apply-mixed` if that is possible, else `apply-neighbours`; a signal interrupts it.
+        InterruptApply = "interrupt-apply",
+        SetRightKey = "set-right-key",
+        /// Sets a value that throws under traffic, so that kctl undoes it.
+        SetThrowingKey = "set-throwing-key",
+        /// Sets a value that does not throw until `trigger-and-fix`.
+        SetLatentKey = "set-latent-key",
+        /// Applies new keys, and a release that does not throw until `trigger-and-fix`.
+        ApplyLatent = "apply-latent",
+        /// Clients make a latent flaw throw, and the user runs the fix that `status` prints.
+        TriggerAndFix = "trigger-and-fix",
+        /// A new key locks clients out, and the user runs `kctl config accept`.
+        DenyAndAccept = "deny-and-accept",
+        History = "history",
+        /// `kctl undo` without an id.
+        UndoNewest = "undo-newest",
+        /// `kctl undo ID`, which must keep the later changes.
+        UndoOlder = "undo-older",
+        /// `kctl undo ID`, which kctl must reject.
+        UndoRejected = "undo-rejected",
+        /// `kctl undo ID --dry-run` of any change.
+        PlanUndo = "plan-undo",
+        /// A signal interrupts the undo of the newest change.
+        InterruptUndo = "interrupt-undo",
+        /// `kctl plugin undo` with the names of both neighbours.
+        UndoNeighbours = "undo-neighbours",
+        /// `kctl plugin undo` after a rescue, which kctl must reject.
+        UndoToHarm = "undo-to-harm",
+        /// `kctl config undo` after a rescue or an automatic undo, which kctl must reject.
+        UndoConfigToHarm = "undo-config-to-harm",
     }
 }
 
+/// The commands that a random script may have.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Repertoire {
+    /// See [`Command::is_basic`].
+    Basic,
+    All,
+}
+
 impl Command {
+    /// Whether the command needs neither the neighbours nor the history of changes.
+    pub fn is_basic(self) -> bool {
+        self <= Self::Restart
+    }
+
     /// How likely the command is. Bugs in undos and rollbacks show only after a history of
     /// configurations and schemas, so the commands that build one are preferred.
     fn weight(self) -> usize {
         match self {
-            Self::Undo | Self::SetExtra => 4,
-            Self::Enable | Self::SetKey | Self::ChangeSchema => 3,
+            Self::TriggerAndFix => 8,
+            Self::Undo | Self::SetExtra | Self::UndoOlder | Self::UndoConfigToHarm => 4,
+            Self::Enable
+            | Self::SetKey
+            | Self::ChangeSchema
+            | Self::ApplyNeighbours
+            | Self::ApplyLatent
+            | Self::UndoNeighbours => 3,
             Self::Apply
+            | Self::ApplyMixed
+            | Self::InterruptApply
+            | Self::InterruptUndo
+            | Self::SetRightKey
+            | Self::SetThrowingKey
+            | Self::SetLatentKey
+            | Self::UndoNewest
+            | Self::UndoRejected
+            | Self::UndoToHarm
             | Self::ApplyFormer
             | Self::InstallThrowing
             | Self::Remove
@@ -216,13 +280,14 @@ pub struct Script {
 
 impl Script {
     /// Draws commands by their weight, until `length` of them were possible in that order.
-    pub fn random(seed: u64, length: usize) -> Self {
+    pub fn random(seed: u64, length: usize, repertoire: Repertoire) -> Self {
         let mut runner = TestRunner::new(Config {
             rng_seed: RngSeed::Fixed(seed),
             ..Config::default()
         });
         let weighted = Command::ALL
             .iter()
+            .filter(|command| repertoire == Repertoire::All || command.is_basic())
             .flat_map(|command| vec![*command; command.weight()]);
         let strategy = select(Vec::from_iter(weighted));
         let random = std::iter::repeat_with(|| strategy.new_tree(&mut runner).unwrap().current());
@@ -269,6 +334,16 @@ impl Script {
                 .map(|word| Command::parse(word).expect(word))
                 .collect(),
         }
+    }
+
+    /// Says how often the script has each command, such as "3 install, 1 undo".
+    pub fn describe_counts(&self) -> String {
+        let mut commands = self.commands.clone();
+        commands.sort();
+        let counts = commands
+            .chunk_by(|a, b| a == b)
+            .map(|same| format!("{} {}", same.len(), same[0]));
+        Vec::from_iter(counts).join(", ")
     }
 
     /// The candidates for shrinking: scripts that omit consecutive commands but keep the last one.

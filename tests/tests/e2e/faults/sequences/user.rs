@@ -5,7 +5,11 @@
 //! setups, clients keep websockets open. Each keeps the nginx workers from before a reload alive
 //! (an old worker set), and kctl limits how many such sets an ordinary change may leave.
 
-use std::path::Path;
+mod harm;
+mod interruptions;
+mod undos;
+
+use std::path::{Path, PathBuf};
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
@@ -17,7 +21,9 @@ use serde_json::json;
 
 use super::checks;
 use super::gateway::{Gateway, create};
-use super::model::{ApplyFile, Flaw, Model, Release, Route};
+use super::model::changes::{KEPT_CHANGES, Rejection};
+use super::model::neighbours::LATENT_KEY;
+use super::model::{ApplyFile, Flaw, Model, Plugin, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
@@ -38,6 +44,8 @@ pub struct User {
     pub gateway: Gateway,
     model: Model,
     last_command: Option<Command>,
+    /// How many changes have been compared with `kctl history`.
+    checked_changes: usize,
     /// What clients got after the first file was applied.
     first_answers: Option<Vec<checks::Answer>>,
     command_lines: Vec<String>,
@@ -53,6 +61,7 @@ impl User {
             gateway: Gateway::start(setup),
             model: Model::new(setup),
             last_command: None,
+            checked_changes: 0,
             first_answers: None,
             command_lines: Vec::new(),
             output: String::new(),
@@ -72,7 +81,11 @@ impl User {
         let before = self.model.clone();
         self.model.advance(command);
         self.output.clear();
-        self.rotate_websockets(command);
+        // Compare the changes before kctl forgets them.
+        if before.changes.len() >= self.checked_changes + KEPT_CHANGES / 2 {
+            self.check_history(&before);
+        }
+        self.rotate_websockets(command, &before);
         self.execute(command, &before);
         self.last_command = Some(command);
 
@@ -84,7 +97,11 @@ impl User {
 
         // If the new release lacks `extra`, kctl must have shown the user's value.
         let has_lost_field = self.model.release().is_some() && !self.model.has_extra();
-        if has_lost_field && let Some(extra) = before.chosen_extra() {
+        // The undo of a whole change may have taken the value back first.
+        if command.is_basic()
+            && has_lost_field
+            && let Some(extra) = before.chosen_extra()
+        {
             let is_shown = self.output.contains(&format!("config.extra = {extra}"));
             assert!(
                 is_shown,
@@ -118,19 +135,30 @@ impl User {
 
     /// Opens another websocket before a command that reloads Kong, which keeps a worker set alive.
     /// First closes the websockets for which kctl would rightly wait.
-    fn rotate_websockets(&mut self, command: Command) {
+    fn rotate_websockets(&mut self, command: Command, before: &Model) {
         if self.gateway.setup.connections == Connections::Short {
             return;
         }
         let follows_rollback = self.last_command == Some(Command::InstallThrowing);
+        let removes_plugin = Plugin::ALL.iter().any(|plugin| {
+            before.running(*plugin).is_some() && self.model.running(*plugin).is_none()
+        });
+        let keeps_releases = before.state().releases == self.model.state().releases;
         match command {
             // A removal waits for all old workers, and a restart cuts every connection.
-            Command::Disable | Command::Remove | Command::Restart | Command::ApplyEmpty => {
-                self.websockets.clear()
-            }
+            _ if removes_plugin || command == Command::Restart => self.websockets.clear(),
             // A return to an earlier state must never wait for old workers, so close nothing.
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
                 self.open_websockets();
+            }
+            Command::UndoNewest
+            | Command::UndoOlder
+            | Command::InterruptUndo
+            | Command::UndoNeighbours
+            | Command::TriggerAndFix
+                if !keeps_releases =>
+            {
+                self.open_websockets()
             }
             // The fix for a release that was just rolled back may exceed the limit by one set.
             Command::Install if follows_rollback => {
@@ -145,6 +173,9 @@ impl User {
             | Command::HarmAndUndo
             | Command::CanaryAndAbort
             | Command::Apply
+            | Command::ApplyNeighbours
+            | Command::ApplyLatent
+            | Command::InterruptApply
             | Command::ApplyFormer => {
                 self.close_websockets_until_below(MAX_OLD_WORKER_SETS);
                 self.open_websockets();
@@ -221,12 +252,12 @@ impl User {
             Command::ConfigureByHand => self.configure_by_hand(&before.new_key()),
             Command::UndoConfig => self.kctl(&["config", "undo"], SUCCESS),
             Command::Apply => {
-                self.apply(&before.new_file());
+                self.apply(&before.new_file(), &["--prune"]);
                 self.first_answers
                     .get_or_insert_with(|| checks::record_answers(&self.gateway, &self.model));
             }
             Command::ApplyFormer => {
-                self.apply(before.oldest_file.as_ref().unwrap());
+                self.apply(before.oldest_file.as_ref().unwrap(), &["--prune"]);
                 let answers = checks::record_answers(&self.gateway, &self.model);
                 assert_eq!(
                     Some(answers),
@@ -236,7 +267,7 @@ impl User {
             }
             Command::ApplyEmpty => self.apply_path(
                 &write_empty_file(self.gateway.cluster().temp()),
-                "--prune-plugins",
+                &["--prune-plugins"],
             ),
             Command::Prune => self.kctl_at_once(&["plugin", "prune", "--keep", "0", "-y"], SUCCESS),
             Command::Disable => self.change_plugin(&["disable", NAME], SUCCESS),
@@ -247,6 +278,41 @@ impl User {
             Command::Restart => {
                 self.command_lines.push("kong restart".to_owned());
                 self.gateway.restart();
+            }
+            Command::ApplyNeighbours => self.apply(&before.new_neighbours_file(), &[]),
+            Command::ApplyMixed => self.apply(&before.new_mixed_file(), &["--prune-plugins"]),
+            Command::ApplyLatent => self.apply(&before.new_latent_file(), &[]),
+            Command::InterruptApply => self.interrupt_apply(before),
+            Command::SetRightKey => self.set_config(Route::Right, &key),
+            Command::SetThrowingKey => self.set_throwing_key(before),
+            Command::SetLatentKey => self.set_config(
+                Route::Left,
+                &format!("key={}", before.new_harmful_key(LATENT_KEY)),
+            ),
+            Command::TriggerAndFix => self.trigger_and_fix(),
+            Command::DenyAndAccept => self.deny_and_accept(before),
+            Command::History => self.check_history(before),
+            Command::UndoNewest => self.undo_change("--yes"),
+            Command::UndoOlder => {
+                self.undo_change(&before.choose_older_change().unwrap().to_string())
+            }
+            Command::UndoRejected => {
+                let (reason, id) = before.choose_rejected_change().unwrap();
+                self.assert_undo_is_rejected(&["undo", &id.to_string()], reason);
+            }
+            Command::PlanUndo => self.plan_undo(before),
+            Command::InterruptUndo => self.interrupt_undo(before),
+            Command::UndoNeighbours => self.change_plugin(
+                &["undo", Plugin::Left.as_str(), Plugin::Right.as_str()],
+                SUCCESS,
+            ),
+            Command::UndoToHarm => {
+                let plugin = before.find_rescued_plugin().unwrap();
+                let args = self.build_plugin_args(&["undo", plugin.as_str()]);
+                self.assert_undo_is_rejected(&args, Rejection::ReturnsToHarm);
+            }
+            Command::UndoConfigToHarm => {
+                self.assert_undo_is_rejected(&["config", "undo", "-y"], Rejection::ReturnsToHarm)
             }
         }
     }
@@ -317,33 +383,46 @@ impl User {
 
     /// The same for a command that waits for no operation, and so has no `--timeout`.
     fn kctl_at_once(&mut self, args: &[&str], expected_code: i32) {
-        let line = format!("kctl {}", args.join(" "))
-            .replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
-        self.command_lines.push(line.clone());
         let KctlOutput {
             code,
-            stdout: out,
-            stderr: err,
-        } = self.gateway.kctl(args);
-        println!("$ {line}\n{err}{out}");
+            stdout,
+            stderr,
+        } = self.try_kctl(args);
+        let line = self.format_command(args);
         assert_eq!(
             code, expected_code,
-            "the exit code is {code}, not {expected_code}\n{line}\n{err}{out}"
+            "the exit code is {code}, not {expected_code}\n{line}\n{stderr}{stdout}"
         );
-        self.output += &(err + &out);
+    }
+
+    /// Runs kctl, and records its command line and output.
+    fn try_kctl(&mut self, args: &[&str]) -> KctlOutput {
+        let line = self.format_command(args);
+        let output = self.gateway.kctl(args);
+        let text = format!("{}{}", output.stderr, output.stdout);
+        println!("$ {line}\n{text}");
+        self.command_lines.push(line);
+        self.output += &text;
+        output
+    }
+
+    fn format_command(&self, args: &[&str]) -> String {
+        format!("kctl {}", args.join(" "))
+            .replace(self.gateway.cluster().temp().to_str().unwrap(), ".")
     }
 
     /// Runs `kctl plugin ARGS` for all nodes, without a prompt.
     fn change_plugin(&mut self, args: &[&str], expected_code: i32) {
+        self.kctl(&self.build_plugin_args(args), expected_code);
+    }
+
+    fn build_plugin_args<'a>(&self, args: &[&'a str]) -> Vec<&'a str> {
         let target: &[&str] = if self.gateway.setup.control == Control::Cluster {
             &["--all-nodes"]
         } else {
             &[]
         };
-        self.kctl(
-            &[&["plugin"], args, target, &["-y"]].concat(),
-            expected_code,
-        );
+        [&["plugin"], args, target, &["-y"]].concat()
     }
 
     fn write_source(&self, release: Release) -> String {
@@ -378,35 +457,36 @@ impl User {
     }
 
     fn set_config(&mut self, route: Route, value: &str) {
+        self.try_config(route, value, SUCCESS);
+    }
+
+    fn try_config(&mut self, route: Route, value: &str, expected_code: i32) {
+        let plugin = route.plugin().as_str();
+        let route = route.as_str();
         self.kctl(
-            &[
-                "config",
-                "set",
-                NAME,
-                value,
-                "--route",
-                route.as_str(),
-                "-y",
-            ],
-            SUCCESS,
+            &["config", "set", plugin, value, "--route", route, "-y"],
+            expected_code,
         );
     }
 
-    fn apply(&mut self, file: &ApplyFile) {
-        let path = write_file(
+    fn write_apply_file(&self, file: &ApplyFile) -> PathBuf {
+        write_file(
             self.gateway.cluster().temp(),
             self.gateway.setup.language,
             file,
-        );
-        self.apply_path(&path, "--prune");
+        )
+    }
+
+    fn apply(&mut self, file: &ApplyFile, options: &[&str]) {
+        self.apply_path(&self.write_apply_file(file), options);
     }
 
     /// `diff` must find differences before `apply`, and none after it.
-    fn apply_path(&mut self, path: &Path, option: &str) {
+    fn apply_path(&mut self, path: &Path, options: &[&str]) {
         let path = path.to_str().unwrap();
-        let diff = ["diff", "-f", path, option, "--exit-code"];
+        let diff = [&["diff", "-f", path, "--exit-code"], options].concat();
         self.kctl_at_once(&diff, FINDINGS);
-        self.kctl(&["apply", "-f", path, option, "-y"], SUCCESS);
+        self.kctl(&[&["apply", "-f", path, "-y"], options].concat(), SUCCESS);
         self.kctl_at_once(&diff, SUCCESS);
     }
 

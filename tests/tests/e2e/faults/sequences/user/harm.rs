@@ -1,0 +1,103 @@
+//! Lets the left plugin harm its clients, and reacts as `kctl status` advises.
+
+use std::collections::BTreeSet;
+
+use kctl_tests::clients::Clients;
+use kctl_tests::exit_code::{OPERATION_FAILED, SUCCESS};
+use kctl_tests::until;
+use serde_json::Value;
+
+use super::super::checks::{self, items, text};
+use super::super::model::neighbours::THROWING_KEY;
+use super::super::model::{Model, Plugin, Route};
+use super::super::releases::TRIGGER;
+use super::{User, WARM_UP_REQUESTS};
+
+/// Enough requests for kctl to call a route's successes steady.
+const STEADY_REQUESTS: u64 = 200;
+
+impl User {
+    pub(super) fn set_throwing_key(&mut self, before: &Model) {
+        let clients = self.start_valid_clients(before);
+        clients.wait_for_more_requests(WARM_UP_REQUESTS);
+        let value = format!("key={}", before.new_harmful_key(THROWING_KEY));
+        self.try_config(Route::Left, &value, OPERATION_FAILED);
+    }
+
+    /// Changes the key that clients use, and accepts that they are locked out.
+    pub(super) fn deny_and_accept(&mut self, before: &Model) {
+        let clients = self.start_valid_clients(before);
+        clients.wait_for_more_requests(STEADY_REQUESTS);
+        self.set_config(Route::Left, &format!("key={}", before.new_key()));
+
+        let status = self.gateway.status();
+        checks::assert_fixes_parse(&status);
+        assert!(
+            checks::problem_codes(&status).contains(&"CONFIG_DENIES"),
+            "status does not name the denials\n{status:#}"
+        );
+        self.kctl_at_once(&["config", "accept"], SUCCESS);
+    }
+
+    /// Sends the requests on which a latent flaw throws, and runs the fix that `status` prints.
+    pub(super) fn trigger_and_fix(&mut self) {
+        let header = format!("{TRIGGER}: 1\r\n");
+        let _clients = self.start_left_clients(&header);
+        let status = until("status to name the harm on every proxy", || {
+            let status = self.gateway.status();
+            let harmed = items(&status["nodes"])
+                .iter()
+                .filter(|node| is_throwing(node))
+                .count();
+            (harmed == self.gateway.proxies().len()).then_some(status)
+        });
+
+        let fixes = list_fixes(&status);
+        assert!(
+            fixes.len() == 1,
+            "status does not have one fix for all nodes\n{fixes:?}\n{status:#}"
+        );
+        let fix = fixes.first().unwrap();
+        // The gateway adds this option itself.
+        let args: Vec<_> = fix.split(' ').filter(|arg| *arg != "--local").collect();
+        self.kctl_at_once(&args, SUCCESS);
+
+        assert!(
+            !checks::has_server_errors(&self.gateway, Route::Left, &header),
+            "the fix that status prints does not end the harm\nkctl {fix}"
+        );
+        checks::assert_answers(
+            &self.gateway,
+            &self.model,
+            "the fix does not undo just the harmful change",
+        );
+    }
+
+    fn start_valid_clients(&self, model: &Model) -> Clients {
+        let key = &model.config(Route::Left).unwrap().key;
+        self.start_left_clients(&format!("X-Key: {key}\r\n"))
+    }
+
+    fn start_left_clients(&self, headers: &str) -> Clients {
+        Clients::start_with_headers(
+            self.gateway.proxies(),
+            &format!("/{}", Route::Left),
+            headers,
+        )
+    }
+}
+
+fn is_throwing(node: &Value) -> bool {
+    items(&node["errors"])
+        .iter()
+        .any(|error| error["plugin"] == Plugin::Left.as_str() && error["ongoing"] == true)
+}
+
+/// The first command that `status` suggests for each problem with errors.
+fn list_fixes(status: &Value) -> BTreeSet<&str> {
+    items(&status["attention"])
+        .iter()
+        .filter(|problem| matches!(text(&problem["code"]), "PLUGIN_THROWS" | "ERRORS_ROSE"))
+        .filter_map(|problem| checks::suggested_commands(text(&problem["fix"])).next())
+        .collect()
+}

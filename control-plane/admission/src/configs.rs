@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use kctl_core::state::configs::is_suspended;
 use kctl_core::state::model::{Node, Plugin};
+use kctl_core::state::operation::Accepted;
 use kctl_core::state::rejections::unknown_group;
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -17,8 +18,15 @@ use kctl_shared::spec::{KongState, Stage};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
+use crate::policy::parse_accepted;
+
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
+
+/// Parses `--accept`. Its other effects are valid too, but never a problem of a configuration.
+pub fn accepts_denials(accept: &[String]) -> Result<bool, Fault> {
+    Ok(parse_accepted(accept)?.contains(&Accepted::Rejections))
+}
 
 /// Checks that every node of the group loads those of `plugins` that kctl has installed. Kong
 /// can neither reload nor start if it has a configuration of a plugin that it does not load.

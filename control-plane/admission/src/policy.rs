@@ -42,7 +42,7 @@ pub(super) fn validate(
 }
 
 /// Parses `--accept`: the kinds of worse traffic that do not fail the rollout.
-fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
+pub(crate) fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),

@@ -276,6 +276,11 @@ fn run_handler(
             revision,
             outcome,
         } => configs::conclude_watch(state, &group, revision, outcome),
+        Command::AcceptDenials {
+            group,
+            revisions,
+            reason: _,
+        } => configs::denials::accept(state, &group, &revisions),
         Command::RecordHealed {
             group,
             node,

@@ -52,15 +52,16 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
 
     // Conclude the watches on traffic that are over, even that of an empty revision.
     for (group, record) in &state.groups {
-        if let Some(newest) = record.configs.newest()
-            && let Some(Progress::Over(outcome)) =
-                revision::evaluate_watch(state, fleet, now, group, newest)
-        {
-            commands.push(Command::ConcludeWatch {
-                group: group.clone(),
-                revision: newest.number,
-                outcome,
-            });
+        for watched in record.configs.open_watches() {
+            if let Some(Progress::Over(outcome)) =
+                revision::evaluate_watch(state, fleet, now, group, watched)
+            {
+                commands.push(Command::ConcludeWatch {
+                    group: group.clone(),
+                    revision: watched.number,
+                    outcome,
+                });
+            }
         }
     }
     commands

@@ -31,6 +31,11 @@ pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
     format!("{group}/{}", revision.number)
 }
 
+/// The key under which agents report one of a revision's separate scopes.
+pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
+    format!("{revision_key}/{index}")
+}
+
 /// A change whose routes a node reports.
 #[derive(Debug)]
 pub struct WatchedChange<'a> {
@@ -43,6 +48,7 @@ enum Subject<'a> {
     Release(&'a Operation),
     Removal(&'a Operation),
     Revision(&'a BTreeSet<RouteScope>),
+    Scope(&'a RouteScope),
 }
 
 /// Changes whenever the selector of a [`WatchedChange`] does. Thousands of sessions keep and
@@ -60,7 +66,7 @@ impl WatchedChange<'_> {
             key: self.key.clone(),
             entity_count: match self.subject {
                 Subject::Removal(operation) => operation.entities.len(),
-                Subject::Release(_) | Subject::Revision(_) => 0,
+                Subject::Release(_) | Subject::Revision(_) | Subject::Scope(_) => 0,
             },
         }
     }
@@ -81,6 +87,10 @@ impl WatchedChange<'_> {
             Subject::Revision(scopes) => RouteSelector {
                 plugin: None,
                 scopes: scopes.clone(),
+            },
+            Subject::Scope(scope) => RouteSelector {
+                plugin: None,
+                scopes: BTreeSet::from([scope.clone()]),
             },
         }
     }
@@ -127,7 +137,9 @@ pub fn list_changes<'a>(
 
         let applier = group.configs.applier.as_ref().map(|(node, _)| node);
         if gets_configs_of(applier) {
-            changes.extend(find_watched_revision(name, group));
+            for revision in group.configs.open_watches() {
+                changes.extend(list_watches_of_revision(name, revision));
+            }
         }
     }
     changes
@@ -172,15 +184,26 @@ fn list_watched_operations<'a>(
         .filter(|operation| operation.policy.traffic != TrafficCheck::Off)
 }
 
-fn find_watched_revision<'a>(name: &GroupName, group: &'a Group) -> Option<WatchedChange<'a>> {
-    let revision = group.configs.newest()?;
-    let watch = revision.watch.as_ref()?;
-    // A watch that has ended has no scopes left.
-    let is_watched = watch.check != TrafficCheck::Off && !watch.scopes.is_empty();
-    is_watched.then(|| WatchedChange {
-        key: revision_key(name, revision),
+fn list_watches_of_revision<'a>(
+    group: &GroupName,
+    revision: &'a ConfigRevision,
+) -> Vec<WatchedChange<'a>> {
+    let watch = match &revision.watch {
+        Some(watch) if watch.check != TrafficCheck::Off && !watch.scopes.is_empty() => watch,
+        _ => return Vec::new(),
+    };
+    let key = revision_key(group, revision);
+    let mut changes = vec![WatchedChange {
+        key: key.clone(),
         subject: Subject::Revision(&watch.scopes),
-    })
+    }];
+    for (index, scope) in watch.separate_scopes.values().enumerate() {
+        changes.push(WatchedChange {
+            key: scope_key(&key, index),
+            subject: Subject::Scope(scope),
+        });
+    }
+    changes
 }
 
 /// Collects up to [`MAX_SCOPES`] distinct scopes. A larger change may affect any route.

@@ -170,6 +170,7 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.ConfigService/List"),
     viewer("kctl.v1.ConfigService/History"),
     operator("kctl.v1.ConfigService/Undo"),
+    operator("kctl.v1.ConfigService/Accept"),
     viewer("kctl.v1.ChangeService/List"),
     viewer("kctl.v1.ChangeService/Get"),
     operator("kctl.v1.ChangeService/Start"),

@@ -8,6 +8,7 @@
 //! with Kong as it will be after planned installs. [`edits`] keeps what each revision changed.
 //! [`step`] and [`revert`] make the revisions of a change with several steps.
 
+mod accept;
 mod apply;
 mod compare;
 mod edits;
@@ -19,6 +20,7 @@ mod undo_harm;
 mod views;
 
 use kctl_admission::change::parse_intent;
+use kctl_admission::configs::accepts_denials;
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
@@ -81,6 +83,7 @@ impl ConfigService for Api {
             dry_run: request.dry_run,
             approved_fingerprint: non_empty(request.fingerprint),
             check: choose_check(request.no_traffic_check),
+            accepts_denials: accepts_denials(&request.accept)?,
             intent: parse_intent(&request.intent)?,
             ..ConfigUpdate::new(parse_allowed_group(&configs.group)?, change, key)
         };
@@ -146,6 +149,14 @@ impl ConfigService for Api {
         let update = self.build_undo(&request).await?;
         Ok(Response::new(self.apply_configs(update).await?))
     }
+
+    async fn accept(
+        &self,
+        request: Request<v1::AcceptConfigsRequest>,
+    ) -> Result<Response<v1::AcceptConfigsResponse>, Status> {
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.accept_denials(&request).await?))
+    }
 }
 
 fn history_view(
@@ -166,6 +177,16 @@ fn history_view(
         .iter()
         .map(|revision| revision_view(record, revision))
         .collect();
+    let denials = sources.denials(group);
+    for view in &mut revisions {
+        view.denials = denials
+            .iter()
+            .find(|open| open.revision == view.number)
+            .cloned();
+        view.watching = configs
+            .open_watches()
+            .any(|open| open.number == view.number);
+    }
     if let Some(newest) = revisions.last_mut() {
         let reason = explain_wait(state, fleet, now, group, configs);
         newest.waiting = reason.as_ref().map(kctl_views::waiting_on);

@@ -119,6 +119,7 @@ fn parse_group_changes(request: &v1::SetGroupRequest) -> Result<Vec<GroupChange>
     changes.extend(request.shares_database.map(GroupChange::SharesDatabase));
     changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
     changes.extend(parse_config_drift(&request.config_drift)?);
+    changes.extend(parse_config_denials(&request.config_denials)?);
     for fields in &request.secret_fields {
         changes.push(parse_secret_fields(fields)?);
     }
@@ -161,6 +162,17 @@ fn parse_config_drift(mode: &str) -> Result<Option<GroupChange>, Fault> {
         "heal" => Ok(Some(GroupChange::HealConfigs(true))),
         other => Err(invalid_setting(format!(
             "{other:?} is not one of report and heal"
+        ))),
+    }
+}
+
+fn parse_config_denials(mode: &str) -> Result<Option<GroupChange>, Fault> {
+    match mode {
+        "" => Ok(None),
+        "report" => Ok(Some(GroupChange::UndoDenials(false))),
+        "undo" => Ok(Some(GroupChange::UndoDenials(true))),
+        other => Err(invalid_setting(format!(
+            "{other:?} is not one of report and undo"
         ))),
     }
 }

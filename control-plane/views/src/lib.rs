@@ -11,6 +11,7 @@ mod audit;
 mod blind_spots;
 mod changes;
 mod data_planes;
+mod denials;
 mod errors;
 mod failed_starts;
 mod history;

@@ -236,6 +236,13 @@ impl ViewSources<'_> {
             shares_database: group.shares_database,
             configs: group.configs.newest().map_or(0, |revision| revision.count),
             config_drift: if group.configs.heal { "heal" } else { "report" }.into(),
+            config_denials: if group.configs.undoes_denials {
+                "undo"
+            } else {
+                "report"
+            }
+            .into(),
+            denials: self.denials(name),
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: self.failed_starts(name),

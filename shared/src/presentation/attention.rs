@@ -6,6 +6,7 @@
 //! plugins that kctl does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
 mod changes;
+mod denials;
 mod disks;
 mod find;
 mod remedy;

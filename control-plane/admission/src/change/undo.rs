@@ -490,7 +490,9 @@ pub fn is_harm_seen(
     let ViewSources {
         state, fleet, now, ..
     } = sources;
-    if matches!(part, Part::Configs(revision) if revision.harm().is_some()) {
+    if let Part::Configs(revision) = part
+        && (revision.harm().is_some() || is_denying(sources, group, plugin, revision))
+    {
         return true;
     }
     let mut nodes: BTreeSet<_> = state.nodes_of(group).map(|(node, _)| node).collect();
@@ -504,6 +506,17 @@ pub fn is_harm_seen(
         nodes
             .iter()
             .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
+    })
+}
+
+fn is_denying(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    plugin: &str,
+    revision: &ConfigRevision,
+) -> bool {
+    sources.denials(group).iter().any(|denials| {
+        denials.revision == revision.number && denials.plugins.iter().any(|name| name == plugin)
     })
 }
 

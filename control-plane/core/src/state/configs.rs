@@ -17,6 +17,7 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
+pub mod denials;
 mod operations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 use super::rejections::{outdated, unknown_group};
 pub use super::stored::configs::{
-    ConfigRevision, Configs, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+    ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
 };
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
 pub use operations::{is_outdated, is_suspended, suspended_plugins};
@@ -192,9 +193,7 @@ pub(super) fn conclude(
     let count = refused.len();
     // `Some` marks the revision as written, and holds the configurations that Kong rejected.
     newest.applied = Some(refused);
-    if let Some(watch) = &mut newest.watch {
-        watch.written_at = Some(at.proposed_at);
-    }
+    start_watches(configs, at.proposed_at);
     // The new grant revokes the task to write, so that an agent with the old grant cannot
     // overwrite later changes in Kong.
     renew_applier_grant(configs, at);
@@ -206,10 +205,23 @@ pub(super) fn conclude(
     }])
 }
 
-/// Records the outcome of the newest revision's watch.
+/// A revision that was superseded before Kong had it takes effect with the newest one.
+fn start_watches(configs: &mut Configs, written_at: Timestamp) {
+    let numbers: Vec<_> = configs
+        .open_watches()
+        .map(|revision| revision.number)
+        .collect();
+    for number in numbers {
+        if let Some(watch) = configs.watch_mut(number) {
+            watch.written_at.get_or_insert(written_at);
+        }
+    }
+}
+
+/// Records the outcome of a revision's watch.
 ///
 /// # Errors
-/// `SUPERSEDED` when a newer revision exists, or the watch has its final outcome.
+/// `SUPERSEDED` when a newer revision has ended the watch, or it has its final outcome.
 pub(super) fn conclude_watch(
     state: &mut ClusterState,
     group: &GroupName,
@@ -222,19 +234,20 @@ pub(super) fn conclude_watch(
         ))
     };
     let record = state.groups.get_mut(group).ok_or_else(not_watched)?;
-    let newest = record
-        .configs
-        .revisions
-        .last_mut()
-        .ok_or_else(not_watched)?;
-    if newest.number != revision || !can_record_outcome(newest, &outcome) {
+    if !can_record_outcome(&record.configs, revision, &outcome) {
         return Err(not_watched());
     }
 
-    let watch = newest.watch.as_mut().ok_or_else(not_watched)?;
-    watch.outcome = Some(outcome);
+    let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
+    // Denials stay a problem if their undo has failed.
+    let former_denials = watch.outcome.take().and_then(|former| former.denials);
+    watch.outcome = Some(WatchOutcome {
+        denials: outcome.denials.or(former_denials),
+        ..outcome
+    });
     // The scopes select the routes to watch, so a finished watch needs none.
     watch.scopes.clear();
+    watch.separate_scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),
         revision,
@@ -242,7 +255,11 @@ pub(super) fn conclude_watch(
 }
 
 /// A watch has one outcome. If that calls for an undo, a second may say that the undo has failed.
-fn can_record_outcome(revision: &ConfigRevision, outcome: &WatchOutcome) -> bool {
+fn can_record_outcome(configs: &Configs, number: u32, outcome: &WatchOutcome) -> bool {
+    let Some(revision) = configs.newest().filter(|newest| newest.number == number) else {
+        // The leader undoes only the newest revision.
+        return outcome.harm.is_none() && configs.open_watches().any(|open| open.number == number);
+    };
     let is_written_to_kong = revision.applied.is_some();
     if !is_written_to_kong {
         return false;

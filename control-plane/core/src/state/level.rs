@@ -82,6 +82,7 @@ impl Command {
             },
 
             // These use a field or variant that is newer than the command itself.
+            Self::ConcludeWatch { outcome, .. } if outcome.denials.is_some() => Level::SIX,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::AdvanceCursor {
                 checked: Some(_), ..
@@ -97,7 +98,9 @@ impl Command {
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
 
             // Otherwise a command needs the level that introduced it.
-            Self::StartChange { .. } | Self::AdvanceChange { .. } => Level::SIX,
+            Self::StartChange { .. } | Self::AdvanceChange { .. } | Self::AcceptDenials { .. } => {
+                Level::SIX
+            }
             Self::AssignRehearsal { .. }
             | Self::ConcludeRehearsal { .. }
             | Self::PruneReleases { .. } => Level::FIVE,
@@ -191,6 +194,7 @@ fn level_of_group_change(change: &GroupChange) -> Level {
         | GroupChange::ConfigsInFiles(_)
         | GroupChange::SecretFields { .. }
         | GroupChange::Signers(_) => Level::TWO,
+        GroupChange::UndoDenials(_) => Level::SIX,
     }
 }
 

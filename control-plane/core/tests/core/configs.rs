@@ -7,6 +7,9 @@
 //! *Drift* is a change that others make in Kong, and to *heal* it is to undo it. An agent measures
 //! traffic in *slices*, short spans of time. A *denial* is an answer with 4xx.
 
+#[path = "configs/denials.rs"]
+mod denials;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;

@@ -7,12 +7,16 @@
 //!
 //! Clear harm ends the watch at once, and the leader then undoes the revision. More 4xx and slower
 //! answers are often what a configuration is for, so they are only reported.
+//! A *lock-out* ends the watch too, which records it as [`Denials`]; the group's setting says whether
+//! the leader undoes it. A revision that a newer one has superseded is never undone.
 //!
 //! A revision reaches all nodes at once, so each node is compared only with its own traffic before
 //! the change, its *baseline*. Only *busy* nodes, which get requests, are waited for. Harm is
 //! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
 
-use kctl_core::state::configs::{ConfigRevision, WatchOutcome};
+mod denials;
+
+use kctl_core::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_shared::codes::Code;
@@ -39,6 +43,8 @@ use crate::{database, route_watches};
 const MAX_WRITING_MS: u64 = 30_000;
 /// A watch waits at most this long for a node's database.
 const MAX_OUTAGE_MS: u64 = 300_000;
+/// The figures of a superseded revision include the effects of the next.
+const SUPERSEDED_NOTE: &str = " (a newer revision came during the watch)";
 
 /// Whether a watch goes on, and why, or how it has ended.
 pub(crate) enum Progress {
@@ -60,6 +66,7 @@ pub(crate) fn evaluate_watch(
         .as_ref()
         .filter(|watch| watch.outcome.is_none())?;
     let written_at = record.written_at?;
+    let configs = &state.groups.get(group)?.configs;
     let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
 
     let nodes = NodeTraffic::of_serving_nodes(state, fleet, group);
@@ -76,6 +83,8 @@ pub(crate) fn evaluate_watch(
         key: route_watches::revision_key(group, revision),
         has_routes: !record.scopes.is_empty(),
         check: record.check,
+        checks_denials: revision.checks_denials(),
+        superseded_at: configs.revision(revision.number + 1).map(|next| next.at),
         changed_at,
         written_at,
         busy_nodes,
@@ -89,15 +98,33 @@ pub(crate) fn evaluate_watch(
         }));
     }
 
-    let waiting = watch
+    let denials = watch.find_denials(&judged_nodes, record);
+    if let Some(found) = &denials
+        && configs.undoes_denials
+        && watch.can_undo()
+    {
+        return Some(Progress::Over(WatchOutcome {
+            harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
+            denials: Some(found.clone()),
+            ..WatchOutcome::default()
+        }));
+    }
+
+    let mut waiting = watch
         .check_nodes_reported()
         .or_else(|| watch.check_database())
-        .or_else(|| watch.check_served())
-        .or_else(|| watch.check_enough_traffic(&judged_nodes))
-        .or_else(|| watch.check_routes(&judged_nodes));
+        .or_else(|| watch.check_served());
+    if denials.is_none() || suspects_harm_to_undo(&judged_nodes) {
+        waiting = waiting
+            .or_else(|| watch.check_enough_traffic(&judged_nodes))
+            .or_else(|| watch.check_routes(&judged_nodes));
+    }
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
-        None => Progress::Over(watch.conclude(&judged_nodes)),
+        None => Progress::Over(WatchOutcome {
+            denials,
+            ..watch.conclude(&judged_nodes)
+        }),
     })
 }
 
@@ -113,6 +140,9 @@ struct OpenWatch<'a> {
     has_routes: bool,
     /// Whether harm is ignored, only reported, or undoes the revision.
     check: TrafficCheck,
+    checks_denials: bool,
+    /// When the next revision came.
+    superseded_at: Option<Timestamp>,
     changed_at: Timestamp,
     written_at: Timestamp,
     /// The nodes on which the revision meets traffic.
@@ -155,8 +185,29 @@ impl<'a> OpenWatch<'a> {
             peers: &[],
         }));
 
-        drop_superseded_findings(&mut judged.findings);
-        judged
+        let mut findings = std::mem::take(&mut judged.findings);
+        for finding in &mut findings {
+            finding.lockout = finding.lockout.filter(|lockout| {
+                self.checks_denials
+                    && denials::may_be_due_to_revision(&judged, *lockout, self.superseded_at)
+            });
+        }
+        drop_superseded_findings(&mut findings);
+        JudgedNode { findings, ..judged }
+    }
+
+    fn can_undo(&self) -> bool {
+        self.check == TrafficCheck::Enforce && self.superseded_at.is_none()
+    }
+
+    fn find_denials(&self, nodes: &[JudgedNode<'_>], record: &RevisionWatch) -> Option<Denials> {
+        let mut found = nodes
+            .iter()
+            .find_map(|node| denials::find(node, &self.key, record))?;
+        if self.superseded_at.is_some() {
+            found.figures += SUPERSEDED_NOTE;
+        }
+        Some(found)
     }
 
     fn find_harm_to_undo(
@@ -164,7 +215,7 @@ impl<'a> OpenWatch<'a> {
         nodes: &[JudgedNode<'_>],
         revision: &ConfigRevision,
     ) -> Option<Failure> {
-        if self.check != TrafficCheck::Enforce {
+        if !self.can_undo() {
             return None;
         }
         nodes.iter().find_map(|node| {
@@ -264,18 +315,24 @@ impl<'a> OpenWatch<'a> {
     }
 
     /// Waits for the requests that are coming on the revision's routes, but only if harm could
-    /// still undo the revision.
+    /// still undo the revision, or make it a problem.
     fn check_routes(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
         if self.check != TrafficCheck::Enforce || !self.has_routes {
             return None;
         }
         let watched_ms = self.now.since(self.group_served_at());
-        let is_open = nodes
-            .iter()
-            .any(|node| node.awaits_routes(WatchLength::Full, watched_ms, self.now, causes_undo));
+        let is_open = nodes.iter().any(|node| {
+            node.awaits_routes(WatchLength::Full, watched_ms, self.now, |harm| {
+                self.awaits_proof_of(harm)
+            })
+        });
         let seconds = ROUTE_WATCH_MS / 1000;
         let message = format!("watching what clients get on its routes, for at most {seconds} s");
         is_open.then(|| self.waiting_on(Code::WATCHING_TRAFFIC, message))
+    }
+
+    fn awaits_proof_of(&self, harm: Harm) -> bool {
+        causes_undo(harm) || (self.checks_denials && harm == Harm::Rejections)
     }
 
     /// Builds the outcome of a watch that found no reason to undo the revision.
@@ -286,6 +343,9 @@ impl<'a> OpenWatch<'a> {
                 summary::describe_group_change(self.state, self.fleet, self.group, nodes)
             }
         };
+        if self.superseded_at.is_some() {
+            description += SUPERSEDED_NOTE;
+        }
         if let Some(outage) = self.find_outage()
             && let Some(node) = outage.node
         {
@@ -344,9 +404,13 @@ impl<'a> OpenWatch<'a> {
 }
 
 /// Sorts by harm, the most certain finding first. If that one is clear, the others of its harm go.
+/// Only a lock-out replaces another.
 fn drop_superseded_findings(findings: &mut Vec<Finding>) {
     finding::sort_findings(findings);
-    findings.dedup_by(|later, first| later.harm == first.harm && first.is_clear());
+    findings.dedup_by(|later, first| {
+        let adds_lockout = later.lockout.is_some() && first.lockout.is_none();
+        later.harm == first.harm && first.is_clear() && !adds_lockout
+    });
 }
 
 /// Finds the end of the timeline slice in which the change happened.
@@ -362,6 +426,13 @@ fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timest
         }
     }
     changed_at
+}
+
+fn suspects_harm_to_undo(nodes: &[JudgedNode<'_>]) -> bool {
+    nodes
+        .iter()
+        .flat_map(|node| &node.findings)
+        .any(|finding| finding.is_suspected() && causes_undo(finding.harm))
 }
 
 fn causes_undo(harm: Harm) -> bool {

@@ -5,6 +5,8 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::try_join;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
@@ -27,6 +29,8 @@ use crate::api::comparisons::sealing_context;
 
 /// How often a request is merged anew when others commit first.
 const MAX_ATTEMPTS: usize = 8;
+/// Agents report up to this many scopes of a revision separately. Each adds to every report.
+const MAX_SEPARATE_SCOPES: usize = 8;
 /// The revision in a response if nothing was stored. Real numbers begin at 1.
 pub(super) const NO_REVISION: u32 = 0;
 
@@ -48,6 +52,8 @@ pub(super) struct ConfigUpdate {
     pub base: Option<u32>,
     /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,
+    /// The user intends routes to deny requests that they have served.
+    pub accepts_denials: bool,
     /// This and the next two are as in [`ConfigRevision`].
     pub reverts: Option<u32>,
     pub is_rescue: bool,
@@ -67,6 +73,7 @@ impl ConfigUpdate {
             approved_fingerprint: None,
             base: None,
             check: TrafficCheck::Enforce,
+            accepts_denials: false,
             reverts: None,
             is_rescue: false,
             intent: None,
@@ -189,6 +196,7 @@ impl Api {
             self.store_edits(level, &update.group, &compared.answer.comparison.changes),
         )
         .await?;
+        let watch = build_watch(level, &update, &compared.answer.comparison.changes);
         let revision = ConfigRevision {
             number: compared.base + 1,
             set: sealed_set,
@@ -210,7 +218,7 @@ impl Api {
             // Older members would drop these fields.
             is_rescue: update.is_rescue && level >= Level::SIX,
             intent: update.intent.filter(|_| level >= Level::SIX),
-            watch: build_watch(level, update.check, &compared.answer.comparison.changes),
+            watch,
         };
 
         let command = Command::SetConfigs {
@@ -264,19 +272,46 @@ fn needs_revision(compared: &ComparedRequest) -> bool {
 
 /// Builds the *watch* of a revision: the check for harm to clients after the change. Members can
 /// store a watch from feature level 4, and the routes that it covers from level 5.
-fn build_watch(level: Level, check: TrafficCheck, changes: &[Change]) -> Option<RevisionWatch> {
+fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Option<RevisionWatch> {
     if level < Level::FOUR {
         return None;
     }
     let mut watch = RevisionWatch {
-        check,
+        check: update.check,
         ..RevisionWatch::default()
     };
     if level >= Level::FIVE {
         // A configuration that moves is a deletion and a creation, so both scopes are here.
-        watch.scopes = collect_scopes(changes.iter().map(super::edits::routes_of));
+        watch.scopes = collect_scopes(changes.iter().map(select_routes));
+    }
+    if level >= Level::SIX {
+        watch.accepts_denials = update.accepts_denials;
+        if update.check == TrafficCheck::Enforce && !update.accepts_denials {
+            watch.separate_scopes = separate_scopes(changes);
+        }
     }
     Some(watch)
+}
+
+fn select_routes(Change { names, .. }: &Change) -> RouteScope {
+    RouteScope {
+        route: names.route.clone(),
+        service: names.service.clone(),
+        is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
+    }
+}
+
+/// Empty if there is nothing to tell apart, or too much.
+fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
+    let scopes: BTreeMap<_, _> = changes
+        .iter()
+        .map(|change| (change.names.describe(), select_routes(change)))
+        .collect();
+    if (2..=MAX_SEPARATE_SCOPES).contains(&scopes.len()) {
+        scopes
+    } else {
+        BTreeMap::new()
+    }
 }
 
 /// Prefixes each problem with the configuration that it is about. An undo needs this, because the

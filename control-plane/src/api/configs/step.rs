@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::change::step_id;
+use kctl_admission::configs::accepts_denials;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
 use kctl_core::state::changes::effects::{self, Part};
@@ -25,6 +26,7 @@ use crate::api::Api;
 
 /// Checks what needs no Kong: the plugins may not be installed yet.
 pub(in crate::api) fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
+    accepts_denials(&step.accept)?;
     parse_step(step).map(drop)
 }
 
@@ -98,6 +100,7 @@ impl Api {
         let update = ConfigUpdate {
             base: Some(base),
             check: choose_check(step.no_traffic_check),
+            accepts_denials: accepts_denials(&step.accept)?,
             ..build_update(group, change, change.started, request)
         };
         self.apply_step(update).await

@@ -123,9 +123,10 @@ pub(super) fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::Con
         created_at: Some(revision.at.to_proto()),
         applied: revision.applied.is_some(),
         refused: refused.collect(),
-        // The caller sets these two for the newest revision.
+        // The caller sets these three.
         waiting: None,
         watching: false,
+        denials: None,
         checked: traffic_summary,
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),

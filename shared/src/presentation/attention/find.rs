@@ -13,7 +13,7 @@ mod skew;
 use self::node::find_node_problems;
 use self::skew::{find_kctl_skew, find_kong_skew};
 use super::{AttentionItem, Remedy, Severity};
-use super::{disks, remedy};
+use super::{denials, disks, remedy};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::proto::v1::{ClusterView, GroupView, NodeView, OperationView, StatusView, WaitingOn};
@@ -70,6 +70,7 @@ pub fn find_problems(view: &StatusView) -> Vec<AttentionItem> {
     }
     items.extend(view.groups.iter().flat_map(find_failed_starts));
     items.extend(view.groups.iter().flat_map(find_pending_teardowns));
+    items.extend(view.groups.iter().flat_map(denials::find_denials));
     items.extend(find_kong_skew(view));
     items.extend(find_kctl_skew(view));
     for node in &view.nodes {

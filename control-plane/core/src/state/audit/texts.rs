@@ -10,6 +10,7 @@
 //! members have agreed on.
 
 use kctl_shared::audit::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
@@ -363,6 +364,16 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             group_subject(group),
             format!("revision {revision}: {}", describe_watch(outcome)),
         ),
+        Command::AcceptDenials {
+            group,
+            revisions,
+            reason,
+        } => AuditDraft::new(
+            "config.accept",
+            group_subject(group),
+            format!("denials of revision {}", join_with_commas(revisions)),
+        )
+        .with_reason(reason),
         Command::RecordHealed {
             group,
             node,
@@ -410,6 +421,9 @@ fn describe_watch(outcome: &WatchOutcome) -> String {
     match (&outcome.undo_failure, &outcome.harm) {
         (Some(undo_failure), _) => undo_failure.code.to_string(),
         (None, Some(harm)) => harm.code.to_string(),
+        (None, None) if outcome.denials.is_some() => {
+            format!("{}; {}", Code::CONFIG_DENIES, outcome.checked)
+        }
         (None, None) => outcome.checked.clone(),
     }
 }

@@ -80,6 +80,7 @@ pub(in crate::state) fn is_already_applied_to_group(
             None => paths.is_empty(),
         },
         GroupChange::Signers(keys) => record.signers == *keys,
+        GroupChange::UndoDenials(undoes) => record.configs.undoes_denials == *undoes,
     })
 }
 
@@ -117,6 +118,7 @@ fn store_setting(
             group.configs.secrets.retain(|_, paths| !paths.is_empty());
         }
         GroupChange::Signers(keys) => group.signers = keys,
+        GroupChange::UndoDenials(undoes) => group.configs.undoes_denials = undoes,
     }
     Ok(())
 }

@@ -280,12 +280,18 @@ pub enum Command {
         /// The plugins that the node skipped, because they are being removed or not installed.
         except: BTreeSet<String>,
     },
-    /// Records whether the newest revision of the configurations has harmed traffic. The leader
+    /// Records whether a revision of the configurations has harmed traffic. The leader
     /// undoes a harmful one; if it has to give that up, this command records why.
     ConcludeWatch {
         group: GroupName,
         revision: u32,
         outcome: WatchOutcome,
+    },
+    /// Records that these revisions of the configurations deny requests on purpose.
+    AcceptDenials {
+        group: GroupName,
+        revisions: BTreeSet<u32>,
+        reason: String,
     },
     /// A node restored configurations that others had changed. It answered the grant `answer`.
     RecordHealed {

@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use super::operation::{RequestKey, TrafficCheck};
 
+/// Only this many of the newest revisions are watched, because each adds to every agent's report.
+const MAX_OPEN_WATCHES: usize = 4;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configs {
     /// Oldest first. The newest is what Kong should have.
@@ -45,6 +48,9 @@ pub struct Configs {
     /// kept here because the plugin's history loses that time at the next removal or when trimmed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reinstalled: BTreeMap<String, Timestamp>,
+    /// The leader undoes a revision for its [`Denials`]. Otherwise they are only reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undoes_denials: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +141,13 @@ pub struct RevisionWatch {
     /// From feature level 5. Empty once the watch has an outcome.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
+    /// The same scopes by [`Edit::scope`], if agents also report each on its own. That tells which
+    /// edits can have caused [`Denials`]. This and the next field are set from feature level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub separate_scopes: BTreeMap<String, RouteScope>,
+    /// A person has said that denials are intended, before or after the watch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_denials: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,6 +160,18 @@ pub struct WatchOutcome {
     pub harm: Option<Failure>,
     /// Why the leader has given up the undo.
     pub undo_failure: Option<Failure>,
+    /// From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denials: Option<Denials>,
+}
+
+/// A revision has turned steady successes into 4xx.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Denials {
+    /// Such as "on route cart, 9 of 9 answers were 4xx since the change, 0 of 80 before".
+    pub figures: String,
+    /// Each [`Edit::scope`] that is known to cover none of the denied routes.
+    pub unrelated_scopes: BTreeSet<String>,
 }
 
 impl ConfigRevision {
@@ -157,6 +182,21 @@ impl ConfigRevision {
     /// The harm for which the leader undoes the revision, or has undone it.
     pub fn harm(&self) -> Option<&Failure> {
         self.outcome()?.harm.as_ref()
+    }
+
+    /// Whether [`Denials`] would be a problem. They are none after an undo, whose watch only
+    /// reports: it may close a route that the undone change had opened.
+    pub fn checks_denials(&self) -> bool {
+        // Only a revision of feature level 6 has edits.
+        let has_edits = self
+            .edits
+            .as_ref()
+            .is_some_and(|edits| !edits.by_plugin.is_empty());
+        has_edits
+            && self
+                .watch
+                .as_ref()
+                .is_some_and(|watch| watch.check == TrafficCheck::Enforce && !watch.accepts_denials)
     }
 
     /// One line for each edit. Without known edits, only their number.
@@ -220,6 +260,24 @@ impl Configs {
 
     pub fn newest(&self) -> Option<&ConfigRevision> {
         self.revisions.last()
+    }
+
+    /// The revisions whose watch has yet to get an outcome, newest first. A newer revision ends a
+    /// watch, unless that checks for denials: the newer one's watch would take them for normal.
+    pub fn open_watches(&self) -> impl Iterator<Item = &ConfigRevision> {
+        let superseded = self.revisions.iter().rev().take(MAX_OPEN_WATCHES).skip(1);
+        self.newest()
+            .into_iter()
+            .chain(superseded.filter(|revision| revision.checks_denials()))
+            .filter(|revision| revision.watch.is_some() && revision.outcome().is_none())
+    }
+
+    pub(in crate::state) fn watch_mut(&mut self, number: u32) -> Option<&mut RevisionWatch> {
+        let mut revisions = self.revisions.iter_mut();
+        revisions
+            .rfind(|revision| revision.number == number)?
+            .watch
+            .as_mut()
     }
 
     /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no

@@ -78,6 +78,8 @@ pub enum GroupChange {
     },
     /// Sets the public keys that may sign plugins; empty: plugins need no signature.
     Signers(BTreeSet<String>),
+    /// Whether the leader undoes a revision of configurations that turns successes into denials.
+    UndoDenials(bool),
 }
 
 impl NodeChange {
@@ -120,6 +122,7 @@ impl GroupChange {
             Self::ConfigsInFiles(_) => "group.own-config",
             Self::SecretFields { .. } => "group.secret-fields",
             Self::Signers(_) => "group.signed-by",
+            Self::UndoDenials(_) => "group.config-denials",
         }
     }
 
@@ -133,7 +136,8 @@ impl GroupChange {
             Self::ConfigsInFiles(true) => "written by kctl".into(),
             Self::ConfigsInFiles(false) => "left to its owner".into(),
             Self::HealConfigs(true) => "heal".into(),
-            Self::HealConfigs(false) => "report".into(),
+            Self::UndoDenials(true) => "undo".into(),
+            Self::HealConfigs(false) | Self::UndoDenials(false) => "report".into(),
             Self::SecretFields { plugin, paths } => {
                 format!("{plugin}: {}", join_with_commas(paths))
             }

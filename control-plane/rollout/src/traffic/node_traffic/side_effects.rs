@@ -76,6 +76,7 @@ impl NodeTraffic<'_> {
             harm: Harm::Throws,
             certainty,
             patience: Patience::OfNode,
+            lockout: None,
             figures,
         })
     }

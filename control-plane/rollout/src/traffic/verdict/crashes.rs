@@ -51,6 +51,7 @@ pub(super) fn find_crashes(change: Change<'_>) -> Option<Finding> {
         harm: Harm::Crashes,
         certainty,
         patience: Patience::OfNode,
+        lockout: None,
         figures,
     })
 }

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use kctl_shared::codes::Code;
+use kctl_shared::routes::RouteKey;
 
 /// The kinds of harm, gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,12 +59,24 @@ pub enum Patience {
     OfRoute,
 }
 
+/// Where 4xx have replaced a drastic share of the successes. A smaller rise, as from a tighter rate
+/// limit, is no lock-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lockout {
+    Route(RouteKey),
+    /// All routes of the change together.
+    Total,
+    Node,
+}
+
 /// One way in which clients are served worse.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub harm: Harm,
     pub certainty: Certainty,
     pub patience: Patience,
+    /// Only for [`Harm::Rejections`].
+    pub lockout: Option<Lockout>,
     /// A sentence for people, with the figures from before and after the change.
     pub figures: String,
 }

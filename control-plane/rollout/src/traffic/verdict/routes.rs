@@ -26,7 +26,7 @@ use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
 
 use super::change::{Change, measure_baseline};
-use super::finding::Finding;
+use super::finding::{Finding, Lockout};
 use super::{has_success_rate_risen, shares};
 use past::Stretch;
 use symptom::Symptom;
@@ -298,7 +298,10 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     if let Some(rejections) = shares::find_rejections(as_node)
         && !shares::is_wave_of_bots(as_node)
     {
-        findings.push(rejections);
+        findings.push(Finding {
+            lockout: rejections.lockout.and(Some(Lockout::Total)),
+            ..rejections
+        });
     }
     findings
 }

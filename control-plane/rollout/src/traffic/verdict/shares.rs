@@ -26,7 +26,8 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 use self::evidence::Evidence;
 use super::change::{Change, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before};
-use super::finding::{Certainty, Finding, Harm, Patience};
+use super::finding::{Certainty, Finding, Harm, Lockout, Patience};
+use super::routes::DRASTIC;
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
 /// minutes.
@@ -78,6 +79,7 @@ pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
         harm,
         certainty: rise.certainty,
         patience: Patience::OfNode,
+        lockout: None,
         figures: rise.figures,
     })
 }
@@ -103,6 +105,7 @@ pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
         harm: Harm::Rejections,
         certainty,
         patience: Patience::OfNode,
+        lockout: rise.is_drastic.then_some(Lockout::Node),
         figures: rise.figures,
     })
 }
@@ -163,6 +166,7 @@ impl ErrorClass {
 /// A [`Finding`] whose kind of harm is not decided yet.
 struct Rise {
     certainty: Certainty,
+    is_drastic: bool,
     figures: String,
 }
 
@@ -195,6 +199,7 @@ fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
     };
     Some(Rise {
         certainty: evidence.judge(),
+        is_drastic: own_since.rise_over(baseline) >= DRASTIC,
         figures: describe_rise(class.name(), own_since, own_baseline, peers_since),
     })
 }

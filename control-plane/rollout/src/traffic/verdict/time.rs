@@ -75,6 +75,7 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
         harm: Harm::Slowness,
         certainty,
         patience: Patience::OfNode,
+        lockout: None,
         figures: describe_slowness(window, &baseline, rise, peer_rise),
     })
 }

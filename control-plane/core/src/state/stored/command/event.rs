@@ -141,6 +141,9 @@ pub enum Event {
         group: GroupName,
         revision: u32,
     },
+    DenialsAccepted {
+        group: GroupName,
+    },
     /// The node has restored configurations that were changed outside kctl.
     ConfigsHealed {
         group: GroupName,

@@ -24,7 +24,7 @@ use super::fisher::find_chance;
 use super::past::{self, Stretch};
 use super::symptom::Symptom;
 use super::{NodeRoutes, RouteChange, Subject};
-use crate::traffic::verdict::finding::{Certainty, Finding};
+use crate::traffic::verdict::finding::{Certainty, Finding, Lockout};
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
@@ -199,10 +199,20 @@ impl<'a> Evidence<'a> {
             certainty,
             // For how long a mere suspicion extends the watch.
             patience: self.choose_patience(),
+            lockout: self.locate_lockout(),
             figures: self
                 .symptom
                 .describe(self.since, self.before.counts, self.peers_since),
         })
+    }
+
+    fn locate_lockout(&self) -> Option<Lockout> {
+        let lockout = match self.subject {
+            Subject::Route(key) => Lockout::Route(key),
+            Subject::Total => Lockout::Total,
+            Subject::Node => Lockout::Node,
+        };
+        (self.symptom == Symptom::Rejections).then_some(lockout)
     }
 
     /// Whether an outage that peers have too, or a fix, explains the rise.

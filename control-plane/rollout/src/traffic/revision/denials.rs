@@ -1,0 +1,86 @@
+//! Decides whether a [`Lockout`] is due to a revision, and to which of its edits.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::configs::{Denials, RevisionWatch};
+use kctl_shared::routes::{RouteCounts, WatchedRoutes};
+use kctl_shared::statistics::Share;
+use kctl_shared::time::Timestamp;
+
+use crate::route_watches::scope_key;
+use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::verdict::finding::Lockout;
+use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS};
+
+/// Whether the lock-out can be due to the revision by which the node was judged.
+pub(super) fn may_be_due_to_revision(
+    node: &JudgedNode<'_>,
+    lockout: Lockout,
+    superseded_at: Option<Timestamp>,
+) -> bool {
+    let Some(routes) = node.routes else {
+        // An agent that can count by route is still looking the routes up.
+        return node.traffic.report.routes.is_none();
+    };
+    let series = match lockout {
+        Lockout::Route(key) => routes.watched.listed.get(&key).map(|route| &route.series),
+        Lockout::Total => Some(&routes.watched.total),
+        // The node's figures include routes that the revision does not touch.
+        Lockout::Node if routes.watched.unknown.is_none() => return false,
+        Lockout::Node => Some(routes.all),
+    };
+    let Some((series, superseded_at)) = series.zip(superseded_at) else {
+        return true;
+    };
+
+    // The revision is not the cause if clients were served until the next one came.
+    let (_, since_served) = series.split_at(routes.node_time(node.served_at));
+    let counts: RouteCounts = since_served
+        .iter()
+        .filter(|span| span.last <= routes.node_time(superseded_at))
+        .map(|span| span.counts)
+        .sum();
+    counts.answers() < MIN_ROUTE_ANSWERS || is_often_denied(counts)
+}
+
+/// Returns the node's clear lock-out, if any. Agents report the revision's routes under `key`.
+pub(super) fn find(node: &JudgedNode<'_>, key: &str, watch: &RevisionWatch) -> Option<Denials> {
+    let finding = node
+        .findings
+        .iter()
+        .find(|finding| finding.is_clear() && finding.lockout.is_some())?;
+    let mut unrelated_scopes = BTreeSet::new();
+    for (index, scope) in watch.separate_scopes.keys().enumerate() {
+        let routes = node.traffic.routes(&scope_key(key, index));
+        if routes.is_some_and(|routes| is_unrelated(node, routes, finding.lockout)) {
+            unrelated_scopes.insert(scope.clone());
+        }
+    }
+    // The reports contradict each other, so they rule nothing out.
+    if unrelated_scopes.len() == watch.separate_scopes.len() {
+        unrelated_scopes.clear();
+    }
+    Some(Denials {
+        figures: finding.figures.clone(),
+        unrelated_scopes,
+    })
+}
+
+/// Whether none of the routes of a scope has the lock-out, or a drastic share of 4xx.
+fn is_unrelated(node: &JudgedNode<'_>, scope: &WatchedRoutes, lockout: Option<Lockout>) -> bool {
+    if scope.unknown.is_some() || scope.omits_changes {
+        return false;
+    }
+    let served_at = node.traffic.node_time(node.served_at);
+    let changed_at = node.traffic.node_time(node.changed_at);
+    scope.listed.iter().all(|(key, route)| {
+        lockout != Some(Lockout::Route(*key))
+            && !is_often_denied(route.series.since(served_at))
+            && !is_often_denied(route.series.since(changed_at))
+    })
+}
+
+fn is_often_denied(counts: RouteCounts) -> bool {
+    counts.client_errors > 0
+        && Share::new(counts.client_errors.into(), counts.answers()).ratio() >= DRASTIC
+}

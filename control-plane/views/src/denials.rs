@@ -1,0 +1,65 @@
+//! The view of the configurations that deny requests which used to succeed.
+
+use kctl_core::state::configs::denials::{self, OpenDenials};
+use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+
+use crate::ViewSources;
+
+impl ViewSources<'_> {
+    /// The group's denials that are a problem, newest first.
+    pub fn denials(&self, name: &GroupName) -> Vec<v1::DenialsView> {
+        let Some(group) = self.state.groups.get(name) else {
+            return Vec::new();
+        };
+        denials::list_open(self.state, group)
+            .iter()
+            .map(|open| build_view(name, open))
+            .collect()
+    }
+}
+
+fn build_view(group: &GroupName, open: &OpenDenials<'_>) -> v1::DenialsView {
+    let plugins: Vec<_> = open
+        .suspects
+        .keys()
+        .map(|plugin| (*plugin).to_owned())
+        .collect();
+    let undo = v1::SuggestedUndo {
+        group: group.to_string(),
+        id: open.change,
+        plugins: if open.others_may_conflict {
+            plugins.clone()
+        } else {
+            Vec::new()
+        },
+    };
+    v1::DenialsView {
+        revision: open.revision,
+        plugins,
+        message: describe(open),
+        undo: Some(undo),
+    }
+}
+
+fn describe(open: &OpenDenials<'_>) -> String {
+    let mut suspects = Vec::new();
+    for (plugin, edits) in &open.suspects {
+        suspects.extend(edits.iter().map(|edit| format!("{plugin}, {}", edit.scope)));
+    }
+    if suspects.len() > MAX_NAMED {
+        suspects.truncate(MAX_NAMED);
+        suspects.push("and more".to_owned());
+    }
+    let mut message = format!(
+        "change {} ({}) denies requests that used to succeed: {}",
+        open.change,
+        suspects.join("; "),
+        open.figures
+    );
+    if open.may_have_ended {
+        message += "; not checked again since a later change replaced a part of it";
+    }
+    message
+}

@@ -1,0 +1,47 @@
+//! Turns the configurations that deny requests which used to succeed into items.
+
+use super::{AttentionItem, Remedy, Severity};
+use crate::codes::Code;
+use crate::proto::v1::{DenialsView, GroupView};
+use crate::suggestion::SuggestedCommand;
+
+impl DenialsView {
+    pub fn suggest_undo(&self) -> SuggestedCommand {
+        let undo = self.undo.clone().unwrap_or_default();
+        let mut command = SuggestedCommand::new("undo").arg(undo.id);
+        for plugin in &undo.plugins {
+            command = command.arg("--plugin").arg(plugin);
+        }
+        command.group(&undo.group)
+    }
+
+    pub fn suggest_accept(&self) -> SuggestedCommand {
+        let group = self.undo.as_ref().map_or("", |undo| undo.group.as_str());
+        SuggestedCommand::new("config accept").group(group)
+    }
+}
+
+pub(super) fn find_denials(group: &GroupView) -> Vec<AttentionItem> {
+    group
+        .denials
+        .iter()
+        .map(|denials| build_item(group, denials))
+        .collect()
+}
+
+fn build_item(group: &GroupView, denials: &DenialsView) -> AttentionItem {
+    let subject = match &denials.plugins[..] {
+        [plugin] => plugin,
+        _ => &group.name,
+    };
+    let message = format!(
+        "{}; if that is intended: {}",
+        denials.message,
+        denials.suggest_accept()
+    );
+    let remedy = Remedy {
+        text: denials.suggest_undo().to_string(),
+        ..Default::default()
+    };
+    AttentionItem::new(Severity::Error, Code::CONFIG_DENIES, message, remedy).with_subject(subject)
+}

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::change::{FlowArgs, RolloutArgs, WatchArgs};
+use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, WatchArgs};
 use super::plugin::LintPolicyArgs;
 use super::rocks::RocksArgs;
 use crate::complete;
@@ -40,6 +40,11 @@ pub enum ConfigCommand {
     History(ConfigGroupArgs),
     /// Restore an earlier revision.
     Undo(ConfigUndoArgs),
+    /// Accept that configurations deny requests that used to succeed.
+    ///
+    /// It ends the problem CONFIG_DENIES for all changes of the group that have it now. Nothing
+    /// changes in Kong.
+    Accept(ConfigAcceptArgs),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -47,6 +52,29 @@ pub struct ConfigGroupArgs {
     /// Group of the nodes whose Kong is meant. Default: the group named default.
     #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ConfigWatchArgs {
+    #[command(flatten)]
+    pub check: WatchArgs,
+    /// The change is meant to deny requests that succeed now: report no problem, and do not undo it.
+    #[arg(
+        long,
+        value_name = "EFFECT",
+        value_parser = ["4xx"],
+        conflicts_with = "no_traffic_check",
+        help_heading = "Rollout"
+    )]
+    pub accept: Vec<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ConfigAcceptArgs {
+    #[command(flatten)]
+    pub group: ConfigGroupArgs,
+    #[command(flatten)]
+    pub change: ImmediateArgs,
 }
 
 /// What a plugin applies to. None: every request.
@@ -118,7 +146,7 @@ pub struct ConfigSetArgs {
     #[command(flatten)]
     pub scope: ScopeArgs,
     #[command(flatten)]
-    pub watch: WatchArgs,
+    pub watch: ConfigWatchArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }
@@ -136,7 +164,7 @@ pub struct ConfigIdsArgs {
     #[command(flatten)]
     pub scope: ScopeArgs,
     #[command(flatten)]
-    pub watch: WatchArgs,
+    pub watch: ConfigWatchArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

@@ -4,6 +4,7 @@
 
 pub mod apply;
 mod change;
+pub mod denials;
 pub mod diff;
 pub mod edit;
 pub mod environment;
@@ -36,5 +37,6 @@ pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome
         ConfigCommand::Apply(args) => apply::run(ctx, args).await,
         ConfigCommand::History(args) => history::run(ctx, &args.group).await,
         ConfigCommand::Undo(args) => undo::run(ctx, args).await,
+        ConfigCommand::Accept(args) => denials::accept(ctx, args).await,
     }
 }

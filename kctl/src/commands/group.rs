@@ -4,7 +4,7 @@
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use crate::cli::{GroupArgs, GroupCommand, value_name};
+use crate::cli::{ConfigDenials, GroupArgs, GroupCommand, value_name};
 use crate::client::GroupApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -32,6 +32,7 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome 
                 shares_database: read_flag_pair(args.shared_database, args.no_shared_database),
                 own_config: read_flag_pair(args.own_config, args.no_own_config),
                 config_drift: value_name(args.config_drift),
+                config_denials: value_name(args.config_denials),
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
                 no_signers: args.no_signed_by,
@@ -114,10 +115,13 @@ fn describe_nodes(group: &GroupView) -> String {
 }
 
 fn describe_configs(group: &GroupView) -> String {
-    let configs = match group.configs {
+    let mut configs: String = match group.configs {
         0 => "0".into(),
         count => format!("{count}, drift: {}", group.config_drift),
     };
+    if group.config_denials == value_name(Some(ConfigDenials::Undo)) {
+        configs += ", denials: undo";
+    }
     // With `--own-config`, kctl edits the declarative files of nodes without a database.
     if group.own_config {
         format!("{configs}, in files")

@@ -3,6 +3,7 @@
 mod text;
 
 use kctl_shared::attention;
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
 
 use crate::client::ClusterApi;
@@ -43,6 +44,10 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
     // Scripts run the fix, so it is adapted in JSON too.
     for item in &mut view.attention {
         item.fix = adapt_suggestions(&item.fix);
+        // Other messages may quote the text of a plugin.
+        if item.code == Code::CONFIG_DENIES {
+            item.message = adapt_suggestions(&item.message);
+        }
     }
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {

@@ -5,6 +5,7 @@
 
 mod client_text;
 mod database_outage;
+mod denials;
 mod groupwide;
 mod lua_errors;
 mod rehearsal;

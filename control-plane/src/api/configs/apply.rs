@@ -22,6 +22,7 @@ use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
+use super::edits::routes_of;
 use super::compare::ComparedRequest;
 use super::views::summarize;
 use crate::api::Api;
@@ -282,7 +283,7 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
     };
     if level >= Level::FIVE {
         // A configuration that moves is a deletion and a creation, so both scopes are here.
-        watch.scopes = collect_scopes(changes.iter().map(select_routes));
+        watch.scopes = collect_scopes(changes.iter().map(routes_of));
     }
     if level >= Level::SIX {
         watch.accepts_denials = update.accepts_denials;
@@ -293,19 +294,11 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
     Some(watch)
 }
 
-fn select_routes(Change { names, .. }: &Change) -> RouteScope {
-    RouteScope {
-        route: names.route.clone(),
-        service: names.service.clone(),
-        is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
-    }
-}
-
 /// Empty if there is nothing to tell apart, or too much.
 fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
     let scopes: BTreeMap<_, _> = changes
         .iter()
-        .map(|change| (change.names.describe(), select_routes(change)))
+        .map(|change| (change.names.describe(), routes_of(change)))
         .collect();
     if (2..=MAX_SEPARATE_SCOPES).contains(&scopes.len()) {
         scopes

@@ -26,6 +26,7 @@ pub(crate) async fn confirm_and_apply(
     files: Option<&Files>,
     flow: &FlowArgs,
     watch: WatchArgs,
+    accept: Vec<String>,
     saved_plan_fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = choose_request_id(&flow.request_id)?;
@@ -58,6 +59,7 @@ pub(crate) async fn confirm_and_apply(
         dry_run: false,
         fingerprint: approved_fingerprint,
         no_traffic_check: watch.no_traffic_check,
+        accept,
     };
     let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
 

@@ -19,7 +19,7 @@ use super::show::{
     Secrets, describe_scope, fetch_configs, has_name, matches_scope, not_found_error, parse_scope,
     scope_parts,
 };
-use crate::cli::{ConfigIdsArgs, ConfigSetArgs, FlowArgs, ScopeArgs, WatchArgs};
+use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -86,11 +86,20 @@ async fn apply_request(
     ctx: &CommandContext,
     request: ConfigsRequest,
     flow: &FlowArgs,
-    watch: WatchArgs,
+    watch: ConfigWatchArgs,
 ) -> Outcome {
     let no_files = None;
     let no_saved_plan = None;
-    confirm_and_apply(ctx, request, no_files, flow, watch, no_saved_plan).await
+    confirm_and_apply(
+        ctx,
+        request,
+        no_files,
+        flow,
+        watch.check,
+        watch.accept,
+        no_saved_plan,
+    )
+    .await
 }
 
 fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {

@@ -14,6 +14,7 @@ use kctl_shared::proto::v1::{
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
+use super::denials;
 use super::environment::EnvValues;
 use super::inline_json::inline_json;
 use super::report::DiffOutput;
@@ -57,7 +58,7 @@ pub(crate) async fn wait_and_print(
     }
 
     let revisions = tokio::select! {
-        revisions = wait_for_newest_revision(ctx, group, flow) => revisions?,
+        revisions = wait_for_newest_revision(ctx, group, revision, flow) => revisions?,
         // With --local, the embedded daemons handle Ctrl-C.
         _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
             let history = SuggestedCommand::new("config history").group(group);
@@ -87,6 +88,9 @@ pub(crate) async fn wait_and_print(
     ctx.printer.print_report(&inline_json(&report), &name, || {
         describe_result(revision, &own_revision, &newest, undo)
     })?;
+    if let Some(open) = &own_revision.denials {
+        denials::warn(open);
+    }
     ensure_none_rejected(&newest, &report.masked_values)
 }
 
@@ -135,6 +139,7 @@ fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) 
 async fn wait_for_newest_revision(
     ctx: &CommandContext,
     group: &str,
+    own_revision: u32,
     flow: &FlowArgs,
 ) -> Outcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
@@ -155,7 +160,11 @@ async fn wait_for_newest_revision(
             .await?
             .revisions;
         let newest = revisions.last().cloned().unwrap_or_default();
-        if newest.applied && !newest.watching {
+        // The watch for denials goes on after a newer revision has come.
+        let is_own_watched = revisions
+            .iter()
+            .any(|view| view.number == own_revision && view.watching);
+        if newest.applied && !newest.watching && !is_own_watched {
             return Ok(revisions);
         }
 
@@ -280,7 +289,9 @@ fn describe_harm(
         ),
     };
     format!(
-        "{outcome}\n✖ {}\n    {}   to keep such a change, add --no-traffic-check",
-        harm.message, harm.code
+        "{outcome}\n✖ {}\n    {}   to keep such a change, add {}",
+        harm.message,
+        harm.code,
+        denials::name_option_to_keep(&harm.code)
     )
 }

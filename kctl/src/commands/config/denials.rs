@@ -1,0 +1,68 @@
+//! Shows that a change denies requests which used to succeed, and accepts that with
+//! `kctl config accept`.
+
+use kctl_shared::codes::Code;
+use kctl_shared::proto::v1::{AcceptConfigsRequest, DenialsView};
+
+use crate::cli::ConfigAcceptArgs;
+use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::output::note;
+
+/// Prints the denials, and both ways to end the problem.
+pub fn warn(denials: &DenialsView) {
+    note!(
+        "✖ {}\n    {}   undo: {}   if that is intended: {}",
+        denials.message,
+        Code::CONFIG_DENIES,
+        denials.suggest_undo(),
+        denials.suggest_accept()
+    );
+}
+
+/// The option with which kctl keeps a revision that it has undone with this code.
+pub fn name_option_to_keep(code: &str) -> &'static str {
+    if Code::parse(code) == Code::CONFIG_DENIES {
+        "--accept 4xx"
+    } else {
+        "--no-traffic-check"
+    }
+}
+
+pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> Outcome {
+    let dry_run = args.change.dry_run;
+    let request = AcceptConfigsRequest {
+        group: args.group.group,
+        reason: args.change.reason.text,
+        dry_run,
+    };
+    let response = ctx.client.unary(ConfigApi::accept, request).await?;
+    let names: Vec<_> = response
+        .accepted
+        .iter()
+        .map(|denials| format!("config/{}", denials.revision))
+        .collect();
+    ctx.printer.print_data(&response, &names.join("\n"), || {
+        describe_accepted(&response.accepted, dry_run)
+    })
+}
+
+fn describe_accepted(accepted: &[DenialsView], dry_run: bool) -> String {
+    if accepted.is_empty() {
+        return format!(
+            "Nothing to accept: no change has {}.\n",
+            Code::CONFIG_DENIES
+        );
+    }
+    let verb = if dry_run {
+        "Would accept"
+    } else {
+        "✔ Accepted"
+    };
+    let mut text = String::new();
+    for denials in accepted {
+        text += &format!("{verb} that {}\n", denials.message);
+    }
+    text
+}

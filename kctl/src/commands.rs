@@ -5,7 +5,7 @@
 
 mod audit;
 mod auth;
-mod change;
+pub mod change;
 mod cluster;
 mod completion;
 mod conf;

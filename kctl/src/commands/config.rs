@@ -24,6 +24,7 @@ mod undo;
 use crate::cli::ConfigCommand;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+pub use follow::result::RevisionResult;
 
 pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {

@@ -8,6 +8,8 @@ mod lookup;
 
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
 
+use super::change::follow::outcome::print_remainder;
+use super::change::follow::steps::fetch_change;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
@@ -27,7 +29,12 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
         OperationCommand::List { limit, running } => list(ctx, limit, running).await,
         OperationCommand::Status {
             id, watch: false, ..
-        } => batches::show(ctx, &id, &batches::find(ctx, &id).await?),
+        } => {
+            let views = batches::find(ctx, &id).await?;
+            batches::show(ctx, &id, &views)?;
+            mention_other_steps(ctx, &views).await;
+            Ok(())
+        }
         OperationCommand::Status {
             id,
             watch: true,
@@ -38,7 +45,9 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
             let views =
                 batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
             batches::show(ctx, &id, &views)?;
-            verdict::ensure_all_succeeded(&ctx.client, &views)
+            let outcome = verdict::ensure_all_succeeded(&ctx.client, &views);
+            mention_other_steps(ctx, &views).await;
+            outcome
         }
         OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
@@ -52,6 +61,19 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
             intervention::excuse(ctx, intervention, node).await
         }
         OperationCommand::Abort(args) => intervention::follow(ctx, args, Action::Abort).await,
+    }
+}
+
+/// Says if the operations are one step of a change that has more to do, or has stopped.
+async fn mention_other_steps(ctx: &CommandContext, views: &[OperationView]) {
+    let Some(view) = views.iter().find(|view| view.change != 0) else {
+        return;
+    };
+    // An error here must not hide the state of the operation.
+    if let Ok(change) = fetch_change(&ctx.client, &view.group, view.change).await
+        && change.steps.len() > 1
+    {
+        print_remainder(ctx, &change);
     }
 }
 

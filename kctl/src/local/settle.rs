@@ -13,11 +13,12 @@
 use std::time::Duration;
 
 use kctl_kong_adapter::Kong;
+use kctl_shared::change::ChangeStepState;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{
-    GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn,
+    ChangeView, GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn,
 };
 use kctl_shared::runtime::Poller;
 use kctl_shared::spec::{KongState, StepWord};
@@ -27,7 +28,9 @@ use tokio::time::Instant;
 use super::request::Request;
 use crate::client::{Client, OperationApi};
 use crate::command_effect::Effect;
-use crate::output::warn;
+use crate::commands::change::follow::outcome::describe_remainder;
+use crate::commands::change::follow::steps::fetch_change;
+use crate::output::{note, warn};
 use crate::progress::{self, verdict};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -40,7 +43,7 @@ const OLD_WORKERS_SECONDS: i64 = 60;
 /// How long a command waits while the agent compares Kong's plugin configurations with the declared
 /// ones. This may never end if another tool keeps undoing the agent's repairs.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an undo waits for the removals of earlier commands.
+/// How long an undo waits for the removals and the remaining steps of earlier commands.
 const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server. Those without long
 /// requests end sooner.
@@ -57,6 +60,13 @@ pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> R
         .iter()
         .filter(|operation| operation.phase != Phase::Paused)
         .collect();
+    let changes = list_unfinished_changes(&view);
+    for change in &changes {
+        eprintln!(
+            "… finishing  change {}, which an earlier command began",
+            change.id
+        );
+    }
     for operation in &unfinished {
         eprintln!(
             "… finishing  {} {}, which an earlier command began",
@@ -71,12 +81,13 @@ pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> R
         );
     }
 
-    // A removal that waits for old workers must not hold up an undo.
+    // A removal that waits for old workers must not hold up an undo. Nor must a change of several
+    // steps, which the undo may be about to stop.
     let only_removals = !unfinished.is_empty()
         && unfinished
             .iter()
             .all(|operation| operation.kind == OperationKind::Remove);
-    if request.is_undo && only_removals {
+    if request.is_undo && (only_removals || !changes.is_empty()) {
         let _unfinished =
             tokio::time::timeout(TIMEOUT_BEFORE_UNDO, wait_until_idle(client, request.effect))
                 .await;
@@ -86,6 +97,13 @@ pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> R
 
     for operation in unfinished {
         report_earlier_operation(client, &operation.id).await?;
+    }
+    for change in changes {
+        let latest = fetch_change(client, &change.group, change.id).await?;
+        match describe_remainder(&latest, client.is_local) {
+            Some(text) => note!("{text}"),
+            None => eprintln!("✔ finished   change {}", change.id),
+        }
     }
     Ok(())
 }
@@ -177,12 +195,37 @@ pub(crate) async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
     }
 }
 
-/// Whether an operation or a change of configurations has not ended, and is not paused.
+/// Whether an operation, a revision or a change has not ended, and is not paused.
 pub fn is_unfinished(view: &StatusView) -> bool {
     view.operations
         .iter()
         .any(|operation| operation.phase != Phase::Paused)
         || has_unfinished_config_change(view)
+        || !list_unfinished_changes(view).is_empty()
+}
+
+/// The running changes that are not paused, and are more than their running operation or revision.
+fn list_unfinished_changes(view: &StatusView) -> Vec<&ChangeView> {
+    view.changes
+        .iter()
+        .filter(|change| change.is_running() && !is_paused(view, change))
+        .filter(|change| change.steps.len() > 1 || is_between_steps(change))
+        .collect()
+}
+
+fn is_paused(view: &StatusView, change: &ChangeView) -> bool {
+    view.operations
+        .iter()
+        .any(|operation| operation.change == change.id && operation.phase == Phase::Paused)
+}
+
+/// Whether the leader is about to start the next step of the change, or to stop it.
+fn is_between_steps(change: &ChangeView) -> bool {
+    change.is_running()
+        && change
+            .steps
+            .iter()
+            .all(|step| step.state != ChangeStepState::Running)
 }
 
 fn has_unfinished_config_change(view: &StatusView) -> bool {
@@ -208,7 +251,8 @@ pub fn is_working(view: &StatusView) -> bool {
         .iter()
         .flat_map(|node| &node.plugins)
         .any(is_being_changed);
-    operation_advances || configs_advance || is_agent_busy
+    let starts_step = view.changes.iter().any(is_between_steps);
+    operation_advances || configs_advance || starts_step || is_agent_busy
 }
 
 fn is_being_changed(plugin: &NodePluginView) -> bool {

@@ -1,73 +1,111 @@
 //! `kctl apply`: makes a group's plugins and their configurations match decK files or a saved plan.
 //!
-//! If only configurations change, it writes them directly. Otherwise it makes the whole [`plan`]
-//! first, and [`steps`] then installs releases, writes configurations, and removes plugins.
+//! If a change with the same [`intent`] runs, the command follows that one ([`join`]). If only
+//! configurations change, it writes them directly. Otherwise it makes the whole [`plan`], and turns
+//! that into [`steps`]. The leader runs them ([`by_leader`]), unless a member is too old
+//! ([`by_client`]). In all cases, [`results`] prints the output.
 
+mod by_client;
+mod by_leader;
 mod configs;
+mod intent;
+mod join;
+mod results;
 mod steps;
+mod with_install;
 
-use std::path::Path;
+use std::collections::BTreeMap;
 
+use kctl_kong_config::review::covers;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RolloutPolicy;
-use kctl_source::Request;
+use kctl_shared::suggestion::SuggestedCommand;
 
-use super::change::confirm_and_apply;
+use super::change::confirm;
 use super::files::Files;
-use super::plan::coverage::covers;
 use super::plan::releases::Timing;
 use super::plan::{self, Plan};
 use super::plugins::PluginChanges;
-use super::problem::{ONLY_INSTALLED, UNCHANGED, outdated};
-use super::report::{print_error_for_scripts, read_files_or_report};
+use super::problem::{UNCHANGED, outdated};
+use super::report::DiffOutput;
 use super::saved_plan::{self, SavedPlan};
-use crate::cli::{ApplyArgs, FilesArgs, FlowArgs, InstallArgs};
+use crate::cli::{ApplyArgs, FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::install;
-use crate::fail::Outcome;
+use crate::commands::change::follow::limits::until_ctrl_c;
+use crate::commands::plugin::change::{choose_request_id, group_name};
+use crate::commands::plugin::source::NewLock;
+use crate::fail::{CliError, Outcome};
+use crate::global_flags::Format;
+use crate::output::note;
 use crate::progress::show_warnings;
-use configs::write_configs;
-use steps::execute;
+use crate::query::group_plugins;
+use results::{Layout, Results};
+pub(crate) use with_install::install_and_apply;
+
+/// The state that the command wants.
+struct Wanted {
+    files: Files,
+    changes: PluginChanges,
+    /// The release of every listed plugin, whether the group has it already or not.
+    digests: BTreeMap<String, String>,
+    prunes_plugins: bool,
+    saved_plan: Option<SavedPlan>,
+}
 
 pub(crate) async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
-    let outcome = match &args.plan {
-        Some(path) => apply_saved_plan(ctx, path, &args).await,
-        None => apply_files(ctx, &args).await,
+    let layout = match ctx.printer.format {
+        Format::Table | Format::Wide | Format::Name => Layout::EachStep,
+        _ => Layout::OneDocument,
     };
-    print_error_for_scripts(ctx, outcome)
+    let mut results = Results::new(ctx, layout);
+    let outcome = Box::pin(apply(&mut results, &args)).await;
+    results.finish(outcome).await
 }
 
-async fn apply_files(ctx: &CommandContext, args: &ApplyArgs) -> Outcome {
-    let mut files = read_files_or_report(ctx, &args.files)?;
-    let mut changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
-    if changes.is_empty() {
-        let fingerprint = None;
-        return apply_only_configs(ctx, &files, &changes, args, fingerprint).await;
+async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
+    let ctx = results.ctx;
+    let mut wanted = match &args.plan {
+        Some(path) => Wanted::from_plan(ctx, saved_plan::load(path)?, args).await?,
+        None => match Files::read(&args.files) {
+            Ok(files) => Wanted::from_files(ctx, files, args).await?,
+            Err(problems) => return results.show(*DiffOutput::from_problems(problems)),
+        },
+    };
+    results.group = group_name(&wanted.files.request.group).to_owned();
+
+    // The file of `--lock` records the exact rocks, even if no release changes.
+    let lock = wanted.changes.lock.take().filter(|_| !args.flow.dry_run);
+    if let Some(lock) = &lock {
+        lock.ensure_writable()?;
     }
-    let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
-    execute(ctx, files, changes, plan, args).await
+    let digests: Vec<_> = wanted.digests.values().cloned().collect();
+    let outcome = join_or_start(results, wanted, args).await;
+    save_lock(results, lock.as_ref(), &digests, outcome).await
 }
 
-/// Applies a plan from `kctl diff --plan-out`, unless that would make changes that it did not show.
-///
-/// Usually it is enough that Kong still has the plan's *fingerprint*, which identifies the state
-/// that was compared. A *forecast* is a plan that expects Kong to change first, through an install
-/// or through decK. Its fingerprint cannot match, so kctl plans again and compares the changes.
-async fn apply_saved_plan(ctx: &CommandContext, path: &Path, args: &ApplyArgs) -> Outcome {
-    let saved = saved_plan::load(path)?;
-    let files = restore_files(&saved, args);
-    // Start without changes, and add the installs and removals of the plan that are still open.
-    let mut changes = PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?;
-    saved.restore(&mut changes)?;
-    if !saved.is_forecast() {
-        return apply_only_configs(ctx, &files, &changes, args, Some(saved.fingerprint)).await;
+impl Wanted {
+    async fn from_files(ctx: &CommandContext, mut files: Files, args: &ApplyArgs) -> Outcome<Self> {
+        let changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
+        Ok(Self {
+            files,
+            digests: changes.list_wanted_digests(),
+            changes,
+            prunes_plugins: args.plugins.prune_plugins,
+            saved_plan: None,
+        })
     }
 
-    let plan = plan::make(ctx, &files, &mut changes, Timing::Now).await?;
-    // A plan with problems goes on to `execute`, which prints them and fails.
-    if plan.report.problems.is_empty() && !has_shown_all_changes(&saved, &plan) {
-        return Err(outdated("Kong or its configurations").into());
+    async fn from_plan(ctx: &CommandContext, saved: SavedPlan, args: &ApplyArgs) -> Outcome<Self> {
+        let files = restore_files(&saved, args);
+        Ok(Self {
+            changes: PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?,
+            files,
+            digests: saved.list_wanted_digests(),
+            prunes_plugins: saved.removes_plugins(),
+            saved_plan: Some(saved),
+        })
     }
-    execute(ctx, files, changes, plan, args).await
 }
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
@@ -86,51 +124,84 @@ fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
     }
 }
 
-/// Whether the saved plan has shown every change of the new one. This skips the plugins that it
-/// has `deferred`: their configurations can be compared only after the install.
-fn has_shown_all_changes(saved: &SavedPlan, new_plan: &Plan) -> bool {
-    let due_changes = new_plan
-        .changes
-        .iter()
-        .filter(|change| !saved.deferred.contains(&change.plugin));
-    // `covers` can accept unreviewed changes to fields whose schema an install has changed. This
-    // command has installed nothing yet, so it makes no such exception.
-    let finished_installs = &[];
-    covers(&saved.changes, finished_installs, due_changes)
+async fn join_or_start(results: &mut Results<'_>, wanted: Wanted, args: &ApplyArgs) -> Outcome {
+    let ctx = results.ctx;
+    let mut intent = None;
+    if !args.flow.dry_run && by_leader::is_supported(ctx).await? {
+        let hash = intent::hash_apply(
+            &wanted.files.request,
+            &wanted.digests,
+            wanted.prunes_plugins,
+        );
+        // This comes before the plan, which would find the plugins busy.
+        if let Some(change) = intent::find_running(ctx, &results.group, &hash).await? {
+            return join::run(results, change, &wanted.files, &args.flow).await;
+        }
+        intent = Some(hash);
+    }
+    Box::pin(plan_and_start(results, wanted, intent.as_deref(), args)).await
 }
 
-/// With the `fingerprint` of a saved plan, this fails if Kong has changed since that plan.
-async fn apply_only_configs(
-    ctx: &CommandContext,
-    files: &Files,
-    changes: &PluginChanges,
+/// `intent` is `None` if the leader cannot run the steps.
+///
+/// A saved plan must make no change that it did not show.
+/// Usually it is enough that Kong still has the plan's *fingerprint*, which identifies the state
+/// that was compared. A *forecast* is a plan that expects Kong to change first, through an install
+/// or through decK. Its fingerprint cannot match, so kctl plans again and compares the changes.
+async fn plan_and_start(
+    results: &mut Results<'_>,
+    mut wanted: Wanted,
+    intent: Option<&str>,
     args: &ApplyArgs,
-    fingerprint: Option<String>,
 ) -> Outcome {
-    show_warnings(args.flow.progress, &changes.warnings);
-    warn_of_unused_rollout_options(changes, args);
-
-    // The file of `--lock` records the exact rocks, even if no release changes.
-    let lock = if args.flow.dry_run {
-        None
-    } else {
-        changes.lock.as_ref()
+    let needs_plan = match &wanted.saved_plan {
+        Some(saved) => {
+            // Add the installs and removals of the plan that are still open.
+            saved.restore(&mut wanted.changes)?;
+            saved.is_forecast()
+        }
+        None => !wanted.changes.is_empty(),
     };
-    if let Some(lock) = lock {
-        lock.ensure_writable()?;
+    if !needs_plan {
+        return apply_only_configs(results, &wanted, intent, args).await;
     }
-    write_configs(ctx, files, &args.flow, args, fingerprint).await?;
-    if let Some(lock) = lock {
-        lock.save()?;
+
+    let plan = plan::make(results.ctx, &wanted.files, &mut wanted.changes, Timing::Now).await?;
+    // A plan with problems goes on to `execute`, which prints them and fails.
+    if let Some(saved) = &wanted.saved_plan
+        && plan.report.problems.is_empty()
+        && !covers(
+            &saved.changes,
+            &steps::list_deferred(&saved.deferred),
+            &plan.changes,
+        )
+    {
+        return Err(outdated("Kong or its configurations").into());
     }
-    Ok(())
+    execute(results, &wanted, plan, intent, args).await
+}
+
+async fn apply_only_configs(
+    results: &mut Results<'_>,
+    wanted: &Wanted,
+    intent: Option<&str>,
+    args: &ApplyArgs,
+) -> Outcome {
+    show_warnings(args.flow.progress, &wanted.changes.warnings);
+    warn_of_unused_rollout_options(&wanted.changes, args);
+    let mut request = configs::build_request(&wanted.files, &args.plugins.rollout, intent);
+    if let Some(saved) = &wanted.saved_plan {
+        request.fingerprint.clone_from(&saved.fingerprint);
+    }
+    configs::write_configs(results, &wanted.files, request, &args.flow).await
 }
 
 fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
-    // `--no-traffic-check` is the only option that also applies to configurations.
+    // Only these two options also apply to configurations.
     let watch = args.plugins.rollout.watch;
     let plain_policy = RolloutPolicy {
         no_traffic_check: watch.no_traffic_check,
+        accept: configs::list_accepted(&args.plugins.rollout),
         ..RolloutPolicy::default()
     };
     let has_rollout_options = changes.options.request.policy != Some(plain_policy);
@@ -140,46 +211,115 @@ fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
     }
 }
 
-/// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub(crate) async fn install_and_apply(
-    ctx: &CommandContext,
-    args: InstallArgs,
-    sources: Request,
+async fn execute(
+    results: &mut Results<'_>,
+    wanted: &Wanted,
+    plan: Plan,
+    intent: Option<&str>,
+    args: &ApplyArgs,
 ) -> Outcome {
-    if args.config.is_empty() {
-        return install::run(ctx, args, sources).await;
+    let Wanted { files, changes, .. } = wanted;
+    let flow = &args.flow;
+    show_warnings(flow.progress, &plan.report.warnings);
+    if flow.dry_run || !plan.report.problems.is_empty() {
+        return results.show(plan.report);
     }
-    let files = read_files_or_report(
-        ctx,
-        &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
-    )?;
-    plan::check_without_schemas(ctx, &files, Timing::Now).await?;
+    ensure_can_finish(changes, &plan, flow)?;
+    let steps = steps::list(files, changes, &plan, args);
+    if steps.is_empty() {
+        return results.show(plan.report);
+    }
+    show_and_confirm(&plan.report, flow)?;
+    results.report = Some(plan.report);
 
-    // The request id and the timeout belong to the install, and no second question follows it.
-    let flow = FlowArgs {
-        timeout: None,
-        request_id: None,
-        yes: true,
-        ..args.flow.clone()
+    // A saved plan may have only configurations left, which are one request.
+    let Some(intent) = intent.filter(|_| !changes.is_empty()) else {
+        let runner = by_client::Runner {
+            changes,
+            intent,
+            args,
+        };
+        return runner.run(results, &steps).await;
     };
-    let watch = args.rollout.watch;
-    install::run(ctx, args, sources).await?;
-    if files.request.configs.is_empty() {
-        return Ok(());
+    let ctx = results.ctx;
+    let requests = steps
+        .iter()
+        .map(|step| step.to_request(&changes.options))
+        .collect();
+    let work = Box::pin(async {
+        by_leader::start(results, requests, &changes.installs, intent, flow).await?;
+        by_leader::follow(results, files, flow).await
+    });
+    let outcome = until_ctrl_c(ctx, work).await;
+    if matches!(outcome, Err(CliError::Interrupted)) && results.change.is_none() {
+        let history = SuggestedCommand::new("history").group(&results.group);
+        note!("▲ The leader may have begun the change: {history}");
     }
-    if flow.detach {
-        eprintln!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
-    }
-    // After a dry run or with --detach, the nodes do not have the plugin yet.
-    if flow.dry_run || flow.detach {
-        return Ok(());
-    }
+    outcome
+}
 
-    let files = Files {
-        failure_note: ONLY_INSTALLED,
-        ..files
+/// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
+fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
+    validate_request_id(flow)?;
+    // `after_installs` counts the configurations that can be compared only after the installs.
+    let has_uncompared_configs = plan.report.after_installs > 0;
+    let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
+    if plan.is_read_only && writes_configs {
+        let group = &changes.options.request.group;
+        let message = format!(
+            "the nodes of group {group} have no database, and kctl may not write their configuration"
+        );
+        let hint = format!(
+            "leave the configurations out, or let kctl edit their files: kctl group set {group} --own-config"
+        );
+        return Err(Fault::new(Code::CONFIG_UNSUPPORTED, message)
+            .hint(hint)
+            .into());
+    }
+    Ok(())
+}
+
+/// Rejects a malformed `--request-id`. The id may not be used until the installs are done.
+fn validate_request_id(flow: &FlowArgs) -> Outcome {
+    choose_request_id(&flow.request_id).map(drop)
+}
+
+fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+    confirm(report, flow)?;
+    // With --yes, `confirm` prints nothing. People should still see the plan.
+    let is_progress_for_people =
+        matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
+    if flow.yes && is_progress_for_people {
+        eprint!("{}", report.render_briefly());
+    }
+    Ok(())
+}
+
+/// Writes the file of `--lock` if the group has the releases with these `digests`, or may still get
+/// them. Passes `outcome` on.
+async fn save_lock(
+    results: &Results<'_>,
+    lock: Option<&NewLock>,
+    digests: &[String],
+    outcome: Outcome,
+) -> Outcome {
+    let Some(lock) = lock else {
+        return outcome;
     };
-    let request = files.request.clone();
-    let fingerprint = None;
-    confirm_and_apply(ctx, request, Some(&files), &flow, watch, fingerprint).await
+    let should_save = match &outcome {
+        Ok(()) | Err(CliError::Unfinished | CliError::Interrupted) => true,
+        Err(CliError::Usage(_)) => false,
+        Err(_) => {
+            let installed = group_plugins(results.ctx, &results.group)
+                .await
+                .unwrap_or_default();
+            digests
+                .iter()
+                .all(|digest| installed.iter().any(|view| view.digest == *digest))
+        }
+    };
+    if should_save {
+        lock.save()?;
+    }
+    outcome
 }

@@ -7,7 +7,7 @@ use super::files::Files;
 use super::follow;
 use super::problem::outdated;
 use super::report::DiffOutput;
-use crate::cli::{FlowArgs, WatchArgs};
+use crate::cli::FlowArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
@@ -17,31 +17,47 @@ use crate::progress::{show_plan, show_warnings};
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
-///
-/// A fingerprint identifies the state of Kong that was compared. If Kong's differs from
-/// `saved_plan_fingerprint` by now, nothing is applied.
 pub(crate) async fn confirm_and_apply(
     ctx: &CommandContext,
-    request: ConfigsRequest,
+    apply: ApplyConfigsRequest,
+    flow: &FlowArgs,
+) -> Outcome {
+    let group = apply.configs.as_ref().map(|request| request.group.clone());
+    let no_files = None;
+    let report = confirm_and_start(ctx, apply, no_files, flow).await?;
+    match report.revision {
+        Some(revision) => {
+            follow::wait_and_print(ctx, &group.unwrap_or_default(), revision, report, flow).await
+        }
+        None => report.print(ctx),
+    }
+}
+
+/// Like [`confirm_and_apply`], but returns the report once the leader has the revision. It has none
+/// after a dry run, with problems, or without differences. `flow` gives `apply` its id and reason.
+///
+/// A fingerprint identifies the state of Kong that was compared. If `apply` has one, and Kong's
+/// differs by now, nothing is applied.
+pub(crate) async fn confirm_and_start(
+    ctx: &CommandContext,
+    apply: ApplyConfigsRequest,
     files: Option<&Files>,
     flow: &FlowArgs,
-    watch: WatchArgs,
-    accept: Vec<String>,
-    saved_plan_fingerprint: Option<String>,
-) -> Outcome {
+) -> Outcome<DiffOutput> {
+    let is_planned = !apply.fingerprint.is_empty();
     let request_id = choose_request_id(&flow.request_id)?;
     // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
     // compares by itself, and merges the request with what changes in the meantime.
     let wants_preview = !flow.yes || flow.dry_run;
-    let approved_fingerprint = if wants_preview || saved_plan_fingerprint.is_some() {
-        let comparison = compare_for_change(ctx, &request, watch).await?;
-        if saved_plan_fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
+    let approved_fingerprint = if wants_preview || is_planned {
+        let comparison = compare_for_change(ctx, &apply).await?;
+        if is_planned && apply.fingerprint != comparison.fingerprint {
             return Err(outdated("Kong or its configurations").into());
         }
         let report = DiffOutput::new(comparison, files);
         show_warnings(flow.progress, &report.warnings);
         if flow.dry_run || !report.problems.is_empty() {
-            return report.print(ctx);
+            return Ok(report);
         }
         if !report.changes.is_empty() {
             confirm(&report, flow)?;
@@ -53,20 +69,18 @@ pub(crate) async fn confirm_and_apply(
     };
 
     let apply = ApplyConfigsRequest {
-        configs: Some(request.clone()),
         request_id,
         reason: flow.reason.clone(),
         dry_run: false,
         fingerprint: approved_fingerprint,
-        no_traffic_check: watch.no_traffic_check,
-        accept,
+        ..apply
     };
-    let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
+    let accepted = ctx.client.unary(ConfigApi::apply, apply.clone()).await?;
 
     let comparison = match accepted.comparison {
         Some(comparison) => comparison,
         // The answer to a retry has none.
-        None => compare_for_change(ctx, &request, watch).await?,
+        None => compare_for_change(ctx, &apply).await?,
     };
     let report = DiffOutput::new(comparison, files);
     show_warnings(flow.progress, &report.warnings);
@@ -74,7 +88,10 @@ pub(crate) async fn confirm_and_apply(
     if !wants_preview && files.is_none() && accepted.revision != follow::NO_NEW_REVISION {
         show_plan(flow.progress, &report.render_changes());
     }
-    follow::wait_and_print(ctx, &request.group, accepted.revision, report, flow).await
+    Ok(DiffOutput {
+        revision: (accepted.revision != follow::NO_NEW_REVISION).then_some(accepted.revision),
+        ..report
+    })
 }
 
 /// Shows the differences and asks for confirmation.
@@ -92,11 +109,10 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
 /// Like [`compare`], but without warnings about a check that is turned off.
 async fn compare_for_change(
     ctx: &CommandContext,
-    request: &ConfigsRequest,
-    watch: WatchArgs,
+    apply: &ApplyConfigsRequest,
 ) -> Result<ConfigComparison, Fault> {
-    let mut comparison = compare(ctx, request).await?;
-    if watch.no_traffic_check {
+    let mut comparison = compare(ctx, &apply.configs.clone().unwrap_or_default()).await?;
+    if apply.no_traffic_check {
         comparison.traffic_warnings.clear();
     }
     Ok(comparison)

@@ -8,7 +8,7 @@ use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
+    ApplyConfigsRequest, ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
 };
 use kctl_shared::suggestion::SuggestedCommand;
 use serde_json::Value;
@@ -88,18 +88,13 @@ async fn apply_request(
     flow: &FlowArgs,
     watch: ConfigWatchArgs,
 ) -> Outcome {
-    let no_files = None;
-    let no_saved_plan = None;
-    confirm_and_apply(
-        ctx,
-        request,
-        no_files,
-        flow,
-        watch.check,
-        watch.accept,
-        no_saved_plan,
-    )
-    .await
+    let apply = ApplyConfigsRequest {
+        configs: Some(request),
+        no_traffic_check: watch.check.no_traffic_check,
+        accept: watch.accept,
+        ..ApplyConfigsRequest::default()
+    };
+    confirm_and_apply(ctx, apply, flow).await
 }
 
 fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {

@@ -6,6 +6,8 @@
 //! That check of the traffic is the revision's *watch*. In this file, `own_revision` is the one
 //! that this command made. `newest` differs from it if an undo or another change has followed.
 
+pub(super) mod result;
+
 use std::time::Duration;
 
 use kctl_shared::proto::v1::{

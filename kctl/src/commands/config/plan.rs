@@ -8,7 +8,6 @@
 //! If the linter cannot read a schema, that plugin's configurations are *deferred*: they are
 //! compared only after the install.
 
-pub mod coverage;
 mod forecast;
 pub mod releases;
 mod values;

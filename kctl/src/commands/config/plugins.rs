@@ -64,7 +64,7 @@ impl PluginChanges {
     ) -> Outcome<Self> {
         let group = group_name(&files.request.group);
         // These options are for the installs. The caller handles the dry run and the confirmation,
-        // and keeps the request id and `--detach` for the configurations, which come later.
+        // and keeps the request id and `--detach` for the whole change.
         let flow = FlowArgs {
             request_id: None,
             detach: false,
@@ -131,6 +131,20 @@ impl PluginChanges {
 
     pub fn find_current(&self, plugin: &str) -> Option<&PluginView> {
         self.installed.iter().find(|view| view.name == plugin)
+    }
+
+    /// The digest that each listed plugin has after the installs.
+    pub fn list_wanted_digests(&self) -> BTreeMap<String, String> {
+        let mut digests: BTreeMap<_, _> = self
+            .installed
+            .iter()
+            .filter(|view| self.listed.contains(&view.name))
+            .map(|view| (view.name.clone(), view.digest.clone()))
+            .collect();
+        for CheckedPlugin { package, .. } in &self.installs {
+            digests.insert(package.plugin.to_string(), package.digest().to_string());
+        }
+        digests
     }
 
     /// The options with a new request id. The leader treats a request with a used id as a retry.

@@ -121,6 +121,25 @@ impl SavedPlan {
         self.kctl_plan == FORECAST_FORMAT
     }
 
+    pub fn removes_plugins(&self) -> bool {
+        !self.plugins.removals.is_empty()
+    }
+
+    /// The digest that each listed plugin has after the installs.
+    pub fn list_wanted_digests(&self) -> BTreeMap<String, String> {
+        let saved = &self.plugins;
+        let mut digests: BTreeMap<_, _> = saved
+            .installed
+            .iter()
+            .filter(|(plugin, _)| !saved.removals.contains(plugin))
+            .filter_map(|(plugin, digest)| Some((plugin.clone(), digest.clone()?)))
+            .collect();
+        for release in &saved.installs {
+            digests.insert(release.plugin.clone(), release.digest.clone());
+        }
+        digests
+    }
+
     /// Fills `plugin_changes` with the plan's remaining installs and removals.
     ///
     /// # Errors

@@ -123,6 +123,7 @@ pub(crate) async fn follow(ctx: &CommandContext, args: FollowArgs, action: Actio
     let views =
         batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.intervention.id, &views)?;
+    super::mention_other_steps(ctx, &views).await;
     // `refused` has the plugin's configurations that Kong would not take back.
     let is_restored = views
         .iter()

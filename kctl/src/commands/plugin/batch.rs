@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kctl_shared::attention::join_names;
 use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::preview;
-use kctl_shared::proto::v1::{BatchAccepted, OperationView};
+use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
 use serde_json::json;
 
 use super::{change, summary};
@@ -24,6 +24,20 @@ const NO_NOTE: &str = "";
 /// Words the result for one plugin. The arguments are its name, its operation (`None` if there
 /// was nothing to do), and the leader's note about what is left to do.
 type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> String;
+
+/// Makes a batch of answers that all have an operation. Also returns the names of their plugins.
+pub fn collect_started(operations: Vec<OperationAccepted>) -> (BatchAccepted, Vec<String>) {
+    let views: Vec<_> = operations
+        .iter()
+        .flat_map(|answer| &answer.operation)
+        .collect();
+    let names = views.iter().map(|view| view.plugins.join(" ")).collect();
+    let batch = views
+        .first()
+        .map(|view| view.batch.clone())
+        .unwrap_or_default();
+    (BatchAccepted { batch, operations }, names)
+}
 
 /// Ends a command: prints the plan of a dry run, prints the ids with `--detach`, or follows all
 /// operations to their end. Fails if one of them fails.

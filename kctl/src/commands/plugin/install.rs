@@ -36,7 +36,7 @@ use super::batch;
 use super::change::{finish, group_name};
 use super::source::{Destination, NewLock};
 use super::summary::{describe_install, describe_installs};
-use crate::cli::InstallArgs;
+use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -54,15 +54,56 @@ pub enum Accepted {
     Batch(BatchAccepted),
 }
 
+impl Accepted {
+    /// The answer that a request for `plugins` would have got. A step of a change lists only the
+    /// plugins that needed an operation.
+    pub fn of_step(plugins: &[CheckedPlugin], started: &[OperationAccepted]) -> Self {
+        let (mut accepted, names) = batch::collect_started(started.to_vec());
+        accepted.operations.clear();
+        for plugin in plugins {
+            let position = names
+                .iter()
+                .position(|name| name == plugin.package.plugin.as_str());
+            accepted.operations.push(
+                position
+                    .map(|index| started[index].clone())
+                    .unwrap_or_default(),
+            );
+        }
+        match &accepted.operations[..] {
+            [answer] => Self::One(Box::new(answer.clone())),
+            _ => Self::Batch(accepted),
+        }
+    }
+
+    /// One answer for each plugin.
+    pub fn into_answers(self) -> Vec<OperationAccepted> {
+        match self {
+            Self::One(accepted) => vec![*accepted],
+            Self::Batch(batch) => batch.operations,
+        }
+    }
+}
+
 pub(crate) async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
-    let options = InstallOptions::of(ctx, &args).await?;
+    let (plugins, options) = resolve_args(ctx, &args, sources).await?;
+    roll_out(ctx, plugins, &options).await
+}
+
+/// Checks the options of the command line, and runs [`resolve`].
+pub(crate) async fn resolve_args(
+    ctx: &CommandContext,
+    args: &InstallArgs,
+    sources: Request,
+) -> Outcome<(Vec<ResolvedPlugin>, InstallOptions)> {
+    let options = InstallOptions::of(ctx, args).await?;
     let destination = Destination {
         cluster: Some((ctx, group_name(&options.request.group))),
         kong: args.linter.kong,
         may_ask: !args.flow.yes,
     };
-    let plugins = resolve(sources, &destination, options::single_plugin_option(&args)).await?;
-    roll_out(ctx, plugins, &options).await
+    let plugins = resolve(sources, &destination, options::single_plugin_option(args)).await?;
+    Ok((plugins, options))
 }
 
 /// Runs the steps after [`resolve`], and writes the lock file.
@@ -82,39 +123,46 @@ pub(crate) async fn roll_out(
 }
 
 /// Runs the steps after [`check`], and writes the lock file.
-pub(crate) async fn roll_out_checked(
+async fn roll_out_checked(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     lock: Option<NewLock>,
     options: &InstallOptions,
 ) -> Outcome {
     let dry_run = options.flow.dry_run;
-    if !dry_run {
-        if let Some(lock) = &lock {
-            lock.ensure_writable()?;
-        }
-        check_go_plugins(ctx, plugins, options).await?;
-        upload(ctx, plugins).await?;
-    }
-    let accepted = match start(ctx, plugins, options, dry_run).await {
-        // The cluster has pruned the artifact since its upload, so upload it again.
-        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND && !dry_run => {
-            upload(ctx, plugins).await?;
-            start(ctx, plugins, options, dry_run).await?
-        }
-        accepted => accepted?,
-    };
-    let outcome = follow(ctx, accepted, plugins, options).await;
-
     if dry_run {
-        return outcome;
+        let plan = start(ctx, plugins, options, dry_run).await?;
+        return follow(ctx, plan, plugins, options).await;
     }
+    if let Some(lock) = &lock {
+        lock.ensure_writable()?;
+    }
+    let accepted = upload_and_start(ctx, plugins, options).await?;
+    let outcome = follow(ctx, accepted, plugins, options).await;
     if let Some(lock) = lock
         && should_save_lock(ctx, &outcome, &options.request.group, plugins).await
     {
         lock.save()?;
     }
     outcome
+}
+
+pub(crate) async fn upload_and_start(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+) -> Result<Accepted, Fault> {
+    check_go_plugins(ctx, plugins, options).await?;
+    upload(ctx, plugins).await?;
+    let dry_run = false;
+    match start(ctx, plugins, options, dry_run).await {
+        // The cluster has pruned the artifact since its upload, so upload it again.
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => {
+            upload(ctx, plugins).await?;
+            start(ctx, plugins, options, dry_run).await
+        }
+        accepted => accepted,
+    }
 }
 
 /// The lock file is written only if the group has these releases, or may still get them.
@@ -135,7 +183,7 @@ async fn should_save_lock(
 
 /// Checks with a dry run that each Go plugin is built for the architectures of all nodes. This
 /// comes before the upload, because no executable can be added to an uploaded version.
-async fn check_go_plugins(
+pub(crate) async fn check_go_plugins(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
@@ -250,6 +298,16 @@ pub(crate) async fn start(
     ))
 }
 
+/// The installs of one step of a change. The leader gives them their request id.
+pub fn build_step(plugins: &[CheckedPlugin], options: &InstallOptions) -> Vec<InstallRequest> {
+    let no_request_id = "";
+    let dry_run = false;
+    plugins
+        .iter()
+        .map(|plugin| build_request(plugin, options, no_request_id, dry_run))
+        .collect()
+}
+
 fn build_request(
     plugin: &CheckedPlugin,
     options: &InstallOptions,
@@ -302,10 +360,35 @@ pub(crate) async fn request_dry_run(
     options: &InstallOptions,
 ) -> Result<Vec<OperationAccepted>, Fault> {
     let dry_run = true;
-    Ok(match start(ctx, plugins, options, dry_run).await? {
-        Accepted::One(accepted) => vec![*accepted],
-        Accepted::Batch(batch) => batch.operations,
-    })
+    Ok(start(ctx, plugins, options, dry_run).await?.into_answers())
+}
+
+/// Like [`follow`], for answers that all have an operation.
+pub(crate) async fn follow_started(
+    ctx: &CommandContext,
+    answers: Vec<OperationAccepted>,
+    flow: &FlowArgs,
+) -> Outcome {
+    let (accepted, names) = batch::collect_started(answers);
+    if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
+        return finish(
+            ctx,
+            answer.clone(),
+            flow,
+            &format!("plugin/{name}"),
+            |view| describe_install(name, view, &answer.note),
+        )
+        .await;
+    }
+    batch::finish(
+        ctx,
+        accepted,
+        flow,
+        &names,
+        describe_install,
+        describe_installs,
+    )
+    .await
 }
 
 pub(crate) async fn follow(

@@ -11,7 +11,8 @@ use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{
-    OperationAccepted, OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest,
+    BatchAccepted, OperationAccepted, OperationView, RemoveBatchRequest, RemovePreview,
+    RemoveRequest,
 };
 use kctl_shared::suggestion::SuggestedCommand;
 
@@ -88,7 +89,7 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
         .to_string()
 }
 
-pub(crate) async fn remove_batch(
+async fn remove_batch(
     ctx: &CommandContext,
     request: RemoveBatchRequest,
     target: &TargetArgs,
@@ -100,11 +101,32 @@ pub(crate) async fn remove_batch(
         .map(|removal| removal.plugin.clone())
         .collect();
     let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
+    follow_batch(ctx, accepted, &names, target, flow).await
+}
+
+/// Follows removals that all have an operation, and prints their results.
+pub(crate) async fn follow_started(
+    ctx: &CommandContext,
+    answers: Vec<OperationAccepted>,
+    target: &TargetArgs,
+    flow: &FlowArgs,
+) -> Outcome {
+    let (accepted, names) = batch::collect_started(answers);
+    follow_batch(ctx, accepted, &names, target, flow).await
+}
+
+async fn follow_batch(
+    ctx: &CommandContext,
+    accepted: BatchAccepted,
+    names: &[String],
+    target: &TargetArgs,
+    flow: &FlowArgs,
+) -> Outcome {
     batch::finish(
         ctx,
         accepted,
         flow,
-        &names,
+        names,
         |name, view, note| describe_removal(name, target, view, note),
         |removals| describe_removals(target, removals),
     )

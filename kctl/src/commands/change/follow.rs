@@ -1,0 +1,99 @@
+//! Follows a change that the leader runs, step by step.
+//!
+//! [`steps`] waits until a step has started. Its operations or its revision then show their own
+//! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
+
+pub mod limits;
+pub mod outcome;
+pub mod steps;
+
+use kctl_shared::proto::v1::{ChangeView, OperationAccepted, OperationView};
+
+use crate::cli::FlowArgs;
+use crate::command_context::CommandContext;
+use crate::commands::config::RevisionResult;
+use crate::commands::plugin::change::warn_of_node_conditions;
+use crate::fail::Outcome;
+use crate::progress::{self, verdict};
+use limits::{TimeLimit, until_ctrl_c};
+use steps::{wait_for_end, wait_for_step};
+
+/// A change, and the results of its steps.
+#[derive(Default)]
+pub struct Followed {
+    pub change: ChangeView,
+    pub operations: Vec<OperationView>,
+    revisions: Vec<RevisionResult>,
+}
+
+/// Shows the progress of every step on standard error, until the change has ended.
+///
+/// # Errors
+/// `Unfinished` after `--timeout`, `Interrupted` after Ctrl-C (the change goes on), or a fault.
+pub(crate) async fn follow(
+    ctx: &CommandContext,
+    change: &ChangeView,
+    flow: &FlowArgs,
+) -> Outcome<Followed> {
+    let mut followed = Followed {
+        change: change.clone(),
+        ..Followed::default()
+    };
+    let limit = TimeLimit::start(flow);
+    let result = until_ctrl_c(ctx, follow_steps(ctx, &mut followed, &limit)).await;
+    if result.is_err() {
+        outcome::print_remainder(ctx, &followed.change);
+    }
+    result.map(|()| followed)
+}
+
+async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, limit: &TimeLimit) -> Outcome {
+    for index in 0..followed.change.steps.len() {
+        let Some(step) = wait_for_step(ctx, &mut followed.change, index, limit).await? else {
+            break;
+        };
+        let flow = limit.remaining_flow();
+        if let Some(revision) = step.revision {
+            let result = RevisionResult::wait(ctx, &followed.change.group, revision, &flow).await?;
+            followed.revisions.push(result);
+        }
+        followed
+            .operations
+            .extend(follow_operations(ctx, &step.operations, &flow).await?);
+    }
+    wait_for_end(ctx, &mut followed.change, limit).await
+}
+
+/// Shows the warnings and the progress of one step's operations, and returns them once they are done.
+pub(crate) async fn follow_operations(
+    ctx: &CommandContext,
+    answers: &[OperationAccepted],
+    flow: &FlowArgs,
+) -> Outcome<Vec<OperationView>> {
+    progress::show_warnings(
+        flow.progress,
+        answers.iter().flat_map(|answer| &answer.warnings),
+    );
+    let plugins_and_ids: Vec<_> = answers
+        .iter()
+        .flat_map(|answer| &answer.operation)
+        .map(|view| (view.plugins.join(" "), view.id.clone()))
+        .collect();
+    if plugins_and_ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let operations =
+        progress::follow_batch(&ctx.client, &plugins_and_ids, flow.progress, flow.timeout).await?;
+    warn_of_node_conditions(ctx, &operations).await;
+    Ok(operations)
+}
+
+/// Fails unless the whole change is in effect, after explaining that on standard error.
+pub fn ensure_succeeded(ctx: &CommandContext, followed: &Followed) -> Outcome {
+    let mut result = verdict::ensure_all_succeeded(&ctx.client, &followed.operations);
+    for revision in &followed.revisions {
+        result = result.and(revision.ensure_succeeded());
+    }
+    outcome::print_remainder(ctx, &followed.change);
+    outcome::ensure_whole(&followed.change).and(result)
+}

@@ -1,0 +1,114 @@
+//! Polls a change until the leader has started one of its steps, or until it has ended.
+
+use std::time::Duration;
+
+use kctl_shared::change::ChangeStepState;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
+use kctl_shared::runtime::Poller;
+use tokio::time::Instant;
+
+use super::limits::TimeLimit;
+use crate::cli::ProgressStyle;
+use crate::client::{ChangeApi, Client};
+use crate::command_context::CommandContext;
+use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A step usually starts at once. A wait of this length gets a line.
+const LONG_WAIT: Duration = Duration::from_secs(10);
+
+/// What a step has started. All of it is empty if the step had nothing to do.
+pub struct StartedStep {
+    pub operations: Vec<OperationAccepted>,
+    pub revision: Option<u32>,
+    /// What that revision changes.
+    pub configs: Vec<ConfigChange>,
+}
+
+pub(crate) async fn fetch_change(
+    client: &Client,
+    group: &str,
+    id: u32,
+) -> Result<ChangeView, Fault> {
+    let request = GetChangeRequest {
+        group: group.to_owned(),
+        id,
+        brief: true,
+    };
+    let details = client.unary(ChangeApi::get, request).await?;
+    Ok(details.change.unwrap_or_default())
+}
+
+/// Keeps `change` up to date until step `index` has started. `None` if the change stopped before it.
+pub(crate) async fn wait_for_step(
+    ctx: &CommandContext,
+    change: &mut ChangeView,
+    index: usize,
+    limit: &TimeLimit,
+) -> Outcome<Option<StartedStep>> {
+    poll_while(ctx, change, limit, |change| is_pending(change, index)).await?;
+    let step = change.steps.get(index);
+    let Some(step) = step.filter(|step| step.state != ChangeStepState::Skipped) else {
+        return Ok(None);
+    };
+    let request = GetChangeRequest {
+        group: change.group.clone(),
+        id: change.id,
+        brief: false,
+    };
+    let all_steps = ctx.client.unary(ChangeApi::get, request).await?.steps;
+    let details = all_steps.into_iter().nth(index).unwrap_or_default();
+    Ok(Some(StartedStep {
+        operations: details.operations,
+        revision: (step.revision != 0).then_some(step.revision),
+        configs: details.configs,
+    }))
+}
+
+fn is_pending(change: &ChangeView, index: usize) -> bool {
+    let step = change.steps.get(index);
+    step.is_some_and(|step| step.state == ChangeStepState::Pending)
+}
+
+/// Keeps `change` up to date until it has ended.
+pub(crate) async fn wait_for_end(
+    ctx: &CommandContext,
+    change: &mut ChangeView,
+    limit: &TimeLimit,
+) -> Outcome {
+    poll_while(ctx, change, limit, ChangeView::is_running).await
+}
+
+async fn poll_while(
+    ctx: &CommandContext,
+    change: &mut ChangeView,
+    limit: &TimeLimit,
+    must_wait: impl Fn(&ChangeView) -> bool,
+) -> Outcome {
+    let flow = limit.remaining_flow();
+    let poller = Poller::every(POLL_INTERVAL).for_at_most(flow.timeout);
+    let start = Instant::now();
+    let mut may_print = matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
+    loop {
+        *change = fetch_change(&ctx.client, &change.group, change.id).await?;
+        if !must_wait(change) {
+            return Ok(());
+        }
+        if may_print && start.elapsed() > LONG_WAIT {
+            print_wait(change);
+            may_print = false;
+        }
+        poller.pause().await.map_err(|_| CliError::Unfinished)?;
+    }
+}
+
+fn print_wait(change: &ChangeView) {
+    let open_step = change.steps.iter().find(|step| {
+        step.state == ChangeStepState::Running || step.state == ChangeStepState::Pending
+    });
+    if let Some(step) = open_step {
+        plain_note!("… change {} waits at its step `{}`", change.id, step.kind);
+    }
+}

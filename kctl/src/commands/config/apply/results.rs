@@ -1,0 +1,269 @@
+//! Follows each step of an `apply` once it has started, and prints the results.
+//!
+//! It makes no difference here whether the leader or this command starts the steps.
+
+use std::time::Duration;
+
+use kctl_shared::change::ChangeOutcome;
+use kctl_shared::operation::OperationKind;
+use kctl_shared::proto::v1::{
+    ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView,
+};
+use serde_json::json;
+
+use crate::cli::{FlowArgs, TargetArgs};
+use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
+use crate::commands::change::follow::follow_operations;
+use crate::commands::change::follow::limits::until_ctrl_c;
+use crate::commands::change::follow::outcome::{print_remainder, suggest_undo};
+use crate::commands::change::follow::steps::fetch_change;
+use crate::commands::config::RevisionResult;
+use crate::commands::config::environment::EnvValues;
+use crate::commands::config::follow::wait_and_print;
+use crate::commands::config::inline_json::inline_json;
+use crate::commands::config::report::DiffOutput;
+use crate::commands::operation::fetch_operation;
+use crate::commands::plugin::{install, remove};
+use crate::fail::{CliError, Outcome};
+use crate::output::adapt_suggestions;
+use crate::progress::{show_warnings, verdict};
+
+/// How long a command that has failed or was interrupted waits for the latest state of its change.
+const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Each step prints what its own command would print.
+    EachStep,
+    /// The plan, with the results added, is printed at the end.
+    OneDocument,
+}
+
+pub(super) struct Results<'a> {
+    pub ctx: &'a CommandContext,
+    pub layout: Layout,
+    pub group: String,
+    pub report: Option<DiffOutput>,
+    /// The change of several steps that the leader runs for this command.
+    pub change: Option<ChangeView>,
+    operations: Vec<OperationView>,
+    /// What the revisions have changed. Unlike the plan, this includes deferred plugins.
+    written: Vec<ConfigChange>,
+}
+
+impl<'a> Results<'a> {
+    pub fn new(ctx: &'a CommandContext, layout: Layout) -> Self {
+        Self {
+            ctx,
+            layout,
+            group: String::new(),
+            report: None,
+            change: None,
+            operations: Vec::new(),
+            written: Vec::new(),
+        }
+    }
+
+    /// Shows a plan or a comparison. Fails if it has problems.
+    pub fn show(&mut self, report: DiffOutput) -> Outcome {
+        if self.layout == Layout::EachStep {
+            return report.print(self.ctx);
+        }
+        let has_problems = !report.problems.is_empty();
+        self.merge(report);
+        if has_problems {
+            Err(CliError::LintErrors)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn merge(&mut self, step: DiffOutput) {
+        let Some(report) = &mut self.report else {
+            self.report = Some(step);
+            return;
+        };
+        report.problems.extend(step.problems);
+        for warning in step.warnings {
+            if !report.warnings.contains(&warning) {
+                report.warnings.push(warning);
+            }
+        }
+        if step.revision.is_some() {
+            report.revision = step.revision;
+            report.result = None;
+        }
+    }
+
+    /// Follows the revision of `report`, if it has one.
+    pub async fn follow_configs(&mut self, report: DiffOutput, flow: &FlowArgs) -> Outcome {
+        let ctx = self.ctx;
+        let Some(revision) = report.revision else {
+            return self.show(report);
+        };
+        if self.layout == Layout::EachStep {
+            return until_ctrl_c(
+                ctx,
+                wait_and_print(ctx, &self.group, revision, report, flow),
+            )
+            .await;
+        }
+        show_warnings(flow.progress, &report.describe_unlisted());
+        self.written.extend_from_slice(&report.changes);
+        self.merge(report);
+        if flow.detach {
+            return Ok(());
+        }
+        until_ctrl_c(ctx, self.record_revision(revision, flow)).await
+    }
+
+    async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> Outcome {
+        let mut result = RevisionResult::wait(self.ctx, &self.group, revision, flow).await?;
+        let report = self.report.get_or_insert_default();
+        result.masked_values = report.masked_values.clone();
+        report.result = Some(result.to_view());
+        result.ensure_succeeded()
+    }
+
+    /// Follows the installs or the removals of one step.
+    pub async fn follow_operations(
+        &mut self,
+        mut answers: Vec<OperationAccepted>,
+        flow: &FlowArgs,
+    ) -> Outcome {
+        answers.retain(|answer| answer.operation.is_some());
+        if self.layout == Layout::EachStep {
+            return self.follow_and_print(answers, flow).await;
+        }
+        // The document needs the operations even if the command stops watching them.
+        let earlier = self.operations.len();
+        self.operations
+            .extend(answers.iter().filter_map(|answer| answer.operation.clone()));
+        if flow.detach {
+            return Ok(());
+        }
+        let ended = follow_operations(self.ctx, &answers, flow).await?;
+        self.operations.truncate(earlier);
+        self.operations.extend_from_slice(&ended);
+        verdict::ensure_all_succeeded(&self.ctx.client, &ended)
+    }
+
+    async fn follow_and_print(&self, answers: Vec<OperationAccepted>, flow: &FlowArgs) -> Outcome {
+        let Some(first) = answers.first().and_then(|answer| answer.operation.as_ref()) else {
+            return Ok(());
+        };
+        if first.kind != OperationKind::Remove {
+            return install::follow_started(self.ctx, answers, flow).await;
+        }
+        let target_in_messages = TargetArgs {
+            all_nodes: true,
+            local: false,
+            nodes: Vec::new(),
+            group: (self.group != "default").then(|| self.group.clone()),
+        };
+        remove::follow_started(self.ctx, answers, &target_in_messages, flow).await
+    }
+
+    /// Ends the command: says what became of the change, and prints the document.
+    pub async fn finish(mut self, outcome: Outcome) -> Outcome {
+        let limit = if outcome.is_ok() {
+            Duration::MAX
+        } else {
+            LAST_LOOK_TIMEOUT
+        };
+        // Without an answer, the output has the last known state.
+        let _unanswered = tokio::time::timeout(limit, self.refresh()).await;
+        if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
+            mask_change(change, &report.masked_values);
+        }
+        if let Some(change) = &self.change
+            && outcome.is_err()
+        {
+            print_remainder(self.ctx, change);
+        }
+        match self.layout {
+            Layout::EachStep => self.print_success()?,
+            Layout::OneDocument => self.print_document(&outcome)?,
+        }
+        outcome
+    }
+
+    /// Updates what the command has not followed to its end.
+    async fn refresh(&mut self) -> Outcome {
+        let id = match &self.change {
+            Some(change) => change.is_running().then_some(change.id),
+            None => self.find_change_of_revision().await?,
+        };
+        if let Some(id) = id {
+            self.change = Some(fetch_change(&self.ctx.client, &self.group, id).await?);
+        }
+        for operation in &mut self.operations {
+            if !operation.has_ended() {
+                *operation = fetch_operation(self.ctx, &operation.id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` without a revision, and below feature level 6.
+    async fn find_change_of_revision(&self) -> Outcome<Option<u32>> {
+        let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
+            return Ok(None);
+        };
+        let request = ConfigHistoryRequest {
+            group: self.group.clone(),
+        };
+        let history = self.ctx.client.unary(ConfigApi::history, request).await?;
+        let revision = history.revisions.iter().find(|view| view.number == number);
+        Ok(revision.map(|view| view.change).filter(|id| *id != 0))
+    }
+
+    fn print_success(&self) -> Outcome {
+        match &self.change {
+            Some(change)
+                if change.outcome == ChangeOutcome::Succeeded
+                    && change.undoable
+                    && self.ctx.printer.is_table() =>
+            {
+                let line = format!(
+                    "✔ Change {} is complete.   undo: {}\n",
+                    change.id,
+                    suggest_undo(change)
+                );
+                self.ctx.printer.print_text(&adapt_suggestions(&line))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn print_document(self, outcome: &Outcome) -> Outcome {
+        // A check of the plan has printed its own report.
+        if self.report.is_none() && matches!(outcome, Err(CliError::LintErrors)) {
+            return Ok(());
+        }
+        let mut report = self.report.unwrap_or_default();
+        if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = outcome {
+            report.problems.push(fault.clone().into());
+        }
+        if outcome.is_ok() && !self.written.is_empty() {
+            report.changes = self.written;
+            report.after_installs = 0;
+        }
+        let mut document = inline_json(&report);
+        document["operations"] = json!(self.operations);
+        document["change"] = json!(self.change);
+        self.ctx
+            .printer
+            .print_data(&document, "config", String::new)
+    }
+}
+
+/// A change names routes and quotes errors, which may have values of environment variables.
+fn mask_change(change: &mut ChangeView, values: &EnvValues) {
+    let lines = change.steps.iter_mut().flat_map(|step| &mut step.what);
+    let message = change.error.as_mut().map(|error| &mut error.message);
+    for text in lines.chain(&mut change.missing).chain(message) {
+        *text = values.mask_text(text);
+    }
+}

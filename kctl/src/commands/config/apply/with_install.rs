@@ -1,0 +1,135 @@
+//! `kctl plugin install --config`: applies decK files once every node has the plugins.
+//!
+//! Scripts get the output of the install, and then that of the configurations.
+
+use kctl_shared::proto::v1::ChangeStepRequest;
+use kctl_source::Request;
+
+use super::configs::{build_request, write_configs};
+use super::results::{Layout, Results};
+use super::{by_leader, intent, save_lock, steps};
+use crate::cli::{FilesArgs, FlowArgs, InstallArgs};
+use crate::command_context::CommandContext;
+use crate::commands::change::follow::limits::{TimeLimit, until_ctrl_c};
+use crate::commands::change::follow::steps::wait_for_step;
+use crate::commands::config::files::Files;
+use crate::commands::config::plan::{self, releases::Timing};
+use crate::commands::config::problem::ONLY_INSTALLED;
+use crate::commands::config::report::{DiffOutput, read_files_or_report};
+use crate::commands::plugin::change::group_name;
+use crate::commands::plugin::install::check::{CheckedPlugin, check};
+use crate::commands::plugin::install::{self, Accepted, InstallOptions};
+use crate::fail::Outcome;
+
+const INSTALL_STEP: usize = 0;
+
+pub(crate) async fn install_and_apply(
+    ctx: &CommandContext,
+    args: InstallArgs,
+    sources: Request,
+) -> Outcome {
+    if args.config.is_empty() {
+        return install::run(ctx, args, sources).await;
+    }
+    let files = read_files_or_report(
+        ctx,
+        &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
+    )?;
+    plan::check_without_schemas(ctx, &files, Timing::Now).await?;
+    if files.request.configs.is_empty() || args.flow.dry_run {
+        return install::run(ctx, args, sources).await;
+    }
+
+    let mut results = Results::new(ctx, Layout::EachStep);
+    results.group = group_name(&files.request.group).to_owned();
+    results.report = Some(DiffOutput::new(Default::default(), Some(&files)));
+    // After an install on some nodes, the leader would wait in vain for the others to get the plugin.
+    let outcome = if args.target.nodes.is_empty() && by_leader::is_supported(ctx).await? {
+        Box::pin(run_as_change(&mut results, &args, sources, &files)).await
+    } else {
+        Box::pin(run_in_turn(&mut results, args, sources, files)).await
+    };
+    results.finish(outcome).await
+}
+
+async fn run_as_change(
+    results: &mut Results<'_>,
+    args: &InstallArgs,
+    sources: Request,
+    files: &Files,
+) -> Outcome {
+    let ctx = results.ctx;
+    let (mut plugins, options) = install::resolve_args(ctx, args, sources).await?;
+    let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
+    let plugins = check(ctx, plugins, &options).await?;
+    if let Some(lock) = &lock {
+        lock.ensure_writable()?;
+    }
+    install::check_go_plugins(ctx, &plugins, &options).await?;
+
+    let installs = install::build_step(&plugins, &options);
+    let digests: Vec<_> = installs
+        .iter()
+        .map(|install| install.digest.clone())
+        .collect();
+    let intent = intent::hash_install(&files.request, &installs);
+    let requests = vec![
+        ChangeStepRequest {
+            installs,
+            ..ChangeStepRequest::default()
+        },
+        ChangeStepRequest {
+            configs: Some(steps::build_unreviewed(files, &args.rollout)),
+            ..ChangeStepRequest::default()
+        },
+    ];
+    by_leader::start(results, requests, &plugins, &intent, &args.flow).await?;
+    let outcome = until_ctrl_c(ctx, Box::pin(follow(results, &plugins, &options, files))).await;
+    save_lock(results, lock.as_ref(), &digests, outcome).await
+}
+
+async fn follow(
+    results: &mut Results<'_>,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+    files: &Files,
+) -> Outcome {
+    let ctx = results.ctx;
+    let limit = TimeLimit::start(&options.flow);
+    // Even `--detach` waits for this step to start, because it prints the ids of the operations.
+    let change = results.change.get_or_insert_default();
+    if let Some(step) = wait_for_step(ctx, change, INSTALL_STEP, &limit).await? {
+        let accepted = Accepted::of_step(plugins, &step.operations);
+        by_leader::leave_failure_to_change(install::follow(ctx, accepted, plugins, options).await)?;
+        if options.flow.detach {
+            // The id stays the only output, even if the change is complete by now.
+            results.change = None;
+            return Ok(());
+        }
+    }
+    by_leader::follow_from(results, INSTALL_STEP + 1, files, &limit).await
+}
+
+async fn run_in_turn(
+    results: &mut Results<'_>,
+    args: InstallArgs,
+    sources: Request,
+    mut files: Files,
+) -> Outcome {
+    // The request id and the timeout belong to the install, and no second question follows it.
+    let flow = FlowArgs {
+        timeout: None,
+        request_id: None,
+        yes: true,
+        ..args.flow.clone()
+    };
+    let no_intent = None;
+    let request = build_request(&files, &args.rollout, no_intent);
+    install::run(results.ctx, args, sources).await?;
+    if flow.detach {
+        eprintln!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
+        return Ok(());
+    }
+    files.failure_note = ONLY_INSTALLED;
+    write_configs(results, &files, request, &flow).await
+}

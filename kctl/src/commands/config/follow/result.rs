@@ -1,0 +1,58 @@
+//! The result of a revision, for commands that print it as a part of their own output.
+
+use kctl_shared::proto::v1::ConfigRevisionView;
+
+use crate::commands::config::denials;
+use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
+use crate::cli::FlowArgs;
+use crate::command_context::CommandContext;
+use crate::commands::config::environment::EnvValues;
+use crate::fail::{CliError, Outcome};
+use crate::output::note;
+
+pub struct RevisionResult {
+    group: String,
+    own_revision: ConfigRevisionView,
+    newest: ConfigRevisionView,
+    pub masked_values: EnvValues,
+}
+
+impl RevisionResult {
+    /// Waits until Kong has the revision and its watch is over.
+    pub(crate) async fn wait(
+        ctx: &CommandContext,
+        group: &str,
+        revision: u32,
+        flow: &FlowArgs,
+    ) -> Outcome<Self> {
+        let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
+        let own_revision = revisions.iter().find(|view| view.number == revision);
+        let used_in_files = [];
+        Ok(Self {
+            group: group.to_owned(),
+            own_revision: own_revision.cloned().unwrap_or_default(),
+            newest: revisions.last().cloned().unwrap_or_default(),
+            masked_values: EnvValues::new(used_in_files),
+        })
+    }
+
+    pub fn to_view(&self) -> ConfigRevisionView {
+        mask_messages(self.own_revision.clone(), &self.masked_values)
+    }
+
+    /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
+    pub fn ensure_succeeded(&self) -> Outcome {
+        let own_revision = self.to_view();
+        if let Some(harm) = &own_revision.harm {
+            note!(
+                "{}",
+                describe_harm(&own_revision, harm, &self.newest, &self.group)
+            );
+            return Err(CliError::OperationFailed);
+        }
+        if let Some(open) = &own_revision.denials {
+            denials::warn(open);
+        }
+        ensure_none_rejected(&self.newest, &self.masked_values)
+    }
+}

@@ -26,6 +26,7 @@ pub mod network_cluster;
 pub mod node_invariants;
 pub mod output;
 pub mod packaged;
+pub mod pipeline;
 pub mod plugins;
 pub mod process;
 pub mod random;

@@ -1,6 +1,7 @@
 //! Kills, network partitions and random commands, under which the invariants of ARCHITECTURE.md
 //! must hold.
 
+mod apply_kills;
 mod frozen_leader;
 mod kills;
 mod partitions;

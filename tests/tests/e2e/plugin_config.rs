@@ -5,6 +5,7 @@
 //! be restored when others change them, and follow installs and removals of their plugin.
 
 mod declarative;
+mod one_change;
 mod other_tools;
 mod plans;
 

@@ -1,4 +1,5 @@
 //! Compatibility with other releases of kctl (docs/upgrading.md).
 
+mod mixed_apply;
 mod mixed_members;
 mod upgrade;

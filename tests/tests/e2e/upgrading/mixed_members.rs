@@ -29,12 +29,12 @@ fn start_member(cluster: &Cluster, kctl: &Path, id: u64) -> Daemon {
     Daemon::start(command, "control-plane", &cluster.member_config(id))
 }
 
-fn stop_first_process_of(cluster: &Cluster, id: u64) {
+pub(super) fn stop_first_process_of(cluster: &Cluster, id: u64) {
     stop(&cluster.members()[id as usize - 1]["pid"]);
 }
 
 /// Retries, because a member cannot take over before it has caught up.
-fn make_leader(cluster: &Cluster, id: u64) {
+pub(super) fn make_leader(cluster: &Cluster, id: u64) {
     until(&format!("member {id} to lead"), || {
         let transfer = cluster.kctl(&["cluster", "transfer-leader", &id.to_string()]);
         (transfer.code == 0).then_some(())

@@ -61,6 +61,7 @@ use crate::membership::levels::Levels;
 use crate::status_publisher::StatusPublisher;
 
 pub use agent::AgentApi;
+pub use changes::StepObstacles;
 pub use comparisons::Comparisons;
 pub use import::MAX_IMPORT_MESSAGE;
 
@@ -81,6 +82,7 @@ pub struct Api {
     pub views: watch::Receiver<Arc<StatusView>>,
     /// Questions about plugin configurations that agents are answering.
     pub comparisons: Arc<Comparisons>,
+    pub step_obstacles: StepObstacles,
     /// Addresses of this member.
     pub address: MemberAddress,
     pub shutdown: CancellationToken,

@@ -3,6 +3,7 @@
 //!
 //! A step's requests are admitted like any other, once it is the step's turn.
 
+mod rescue;
 mod undo;
 
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use kctl_shared::name::GroupName;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
-pub use self::undo::{conflict, is_harm_seen, plan_undo};
+pub use self::rescue::is_harm_seen;
+pub use self::undo::{conflict, plan_undo};
 use crate::request;
 
 const MAX_STEPS: usize = 64;

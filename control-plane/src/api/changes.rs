@@ -26,6 +26,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 
+pub use self::driver::StepObstacles;
 use super::Api;
 use super::configs::parse_allowed_group;
 use super::plugin::started_response;
@@ -60,9 +61,7 @@ impl ChangeService for Api {
         let request = self.accept_as_leader(request).await?;
         let group = parse_allowed_group(&request.group)?;
         if request.brief {
-            let change = self
-                .publisher
-                .view(|sources| sources.change(&group, request.id))?;
+            let change = self.view_change(&group, request.id)?;
             return Ok(Response::new(v1::ChangeDetails {
                 change: Some(change),
                 ..Default::default()
@@ -189,14 +188,20 @@ impl Api {
         }
     }
 
+    fn view_change(&self, group: &GroupName, number: u32) -> Result<v1::ChangeView, Fault> {
+        let obstacle = self.step_obstacles.find(group, number);
+        Ok(v1::ChangeView {
+            obstacle: obstacle.map(|fault| kctl_views::error(&fault.into())),
+            ..self.publisher.view(|sources| sources.change(group, number))?
+        })
+    }
+
     async fn describe_change(
         &self,
         group: &GroupName,
         number: u32,
     ) -> Result<v1::ChangeDetails, Fault> {
-        let change = self
-            .publisher
-            .view(|sources| sources.change(group, number))?;
+        let change = self.view_change(group, number)?;
         let mut steps = Vec::new();
         for step in &change.steps {
             let mut operations = Vec::new();

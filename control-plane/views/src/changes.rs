@@ -129,6 +129,7 @@ impl ViewSources<'_> {
             undoes: change.undoes.unwrap_or_default(),
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
+            obstacle: None,
             undoable: self.is_undoable(group, change, &effects),
         }
     }

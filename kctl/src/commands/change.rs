@@ -7,7 +7,7 @@ pub mod undo;
 // Their parts, some of which other commands share.
 mod details;
 pub mod follow;
-mod masking;
+pub mod masking;
 mod plan;
 mod releases;
 pub mod text;

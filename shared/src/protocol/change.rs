@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::v1::ChangeView;
+use crate::proto::v1::{ChangeView, SuggestedUndo};
+use crate::suggestion::SuggestedCommand;
 use crate::word_enum;
 
 word_enum! {
@@ -69,8 +70,23 @@ impl ChangeView {
         self.steps.iter().flat_map(|step| &step.what)
     }
 
+    /// The command that takes the change back, unless it would be refused.
+    pub fn suggest_undo(&self) -> Option<SuggestedCommand> {
+        self.undoable.then(|| SuggestedCommand::new("undo").arg(self.id).group(&self.group))
+    }
+
     pub fn touches(&self, plugin: &str) -> bool {
         let mut plugins = self.steps.iter().flat_map(|step| &step.plugins);
         plugins.any(|name| name == plugin)
+    }
+}
+
+impl SuggestedUndo {
+    pub fn to_command(&self) -> SuggestedCommand {
+        let mut command = SuggestedCommand::new("undo").arg(self.id);
+        for plugin in &self.plugins {
+            command = command.arg("--plugin").arg(plugin);
+        }
+        command.group(&self.group)
     }
 }

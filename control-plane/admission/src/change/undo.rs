@@ -29,6 +29,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
+use super::rescue::is_harm_seen;
 use super::{ChangePlan, build_step, describe_step};
 use crate::{hybrid, request};
 
@@ -145,7 +146,7 @@ impl<'a> Planner<'a> {
         plan.change.undoes = Some(self.undone.number);
         plan.change.is_rescue = effects
             .iter()
-            .any(|effect| is_harm_seen(self.sources, self.name, effect.plugin, effect.part));
+            .any(|effect| is_harm_seen(self.sources, self.name, effect));
         plan.undone_parts = self.undone.count_parts();
         Ok(())
     }
@@ -477,46 +478,6 @@ fn list_operations<'a>(effects: &[Effect<'a>]) -> impl Iterator<Item = &'a Opera
     effects.iter().filter_map(|effect| match effect.part {
         Part::Release(operation) => Some(operation),
         Part::Configs(_) => None,
-    })
-}
-
-/// Whether clients are harmed in a way that may come from what `part` did to `plugin`.
-pub fn is_harm_seen(
-    sources: ViewSources<'_>,
-    group: &GroupName,
-    plugin: &str,
-    part: Part<'_>,
-) -> bool {
-    let ViewSources {
-        state, fleet, now, ..
-    } = sources;
-    if let Part::Configs(revision) = part
-        && (revision.harm().is_some() || is_denying(sources, group, plugin, revision))
-    {
-        return true;
-    }
-    let mut nodes: BTreeSet<_> = state.nodes_of(group).map(|(node, _)| node).collect();
-    if matches!(part, Part::Configs(_)) {
-        // Configurations also reach data planes in other groups.
-        let serving = NodeTraffic::of_serving_nodes(state, fleet, group);
-        nodes.extend(serving.iter().map(|traffic| traffic.node));
-    }
-    nodes.retain(|node| state.is_staying(node));
-    PluginName::parse(plugin).is_ok_and(|plugin| {
-        nodes
-            .iter()
-            .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
-    })
-}
-
-fn is_denying(
-    sources: ViewSources<'_>,
-    group: &GroupName,
-    plugin: &str,
-    revision: &ConfigRevision,
-) -> bool {
-    sources.denials(group).iter().any(|denials| {
-        denials.revision == revision.number && denials.plugins.iter().any(|name| name == plugin)
     })
 }
 

@@ -1,12 +1,13 @@
 //! The leader's task that starts each step of a change when it is due.
 //!
-//! It decides nothing and remembers nothing: [`progress::find_due`] reads the replicated state, so
+//! It decides nothing: [`progress::find_due`] reads the replicated state, so
 //! a new leader continues. Changes advance side by side, so that an undo never waits for an agent
 //! that another change has asked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kctl_core::state::ClusterState;
@@ -32,6 +33,16 @@ const REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A group, and the number of one of its changes.
 type ChangeKey = (GroupName, u32);
 
+/// Why the leader's last attempt to start the next step of a change has failed. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct StepObstacles(watch::Sender<BTreeMap<ChangeKey, Fault>>);
+
+impl StepObstacles {
+    pub(super) fn find(&self, group: &GroupName, change: u32) -> Option<Fault> {
+        self.0.borrow().get(&(group.clone(), change)).cloned()
+    }
+}
+
 impl Api {
     /// Runs until it is dropped; idle while this member does not lead.
     pub async fn drive_changes(self) {
@@ -43,7 +54,9 @@ impl Api {
         {
             tokio::select! {
                 biased;
-                () = self.consensus.wait_until_deposed() => {}
+                () = self.consensus.wait_until_deposed() => {
+                    self.step_obstacles.0.send_modify(BTreeMap::clear);
+                }
                 () = self.advance_due_changes() => return,
             }
         }
@@ -75,11 +88,14 @@ impl Api {
     async fn advance_change(&self, key: &ChangeKey) {
         let (group, change) = key;
         self.wait_for_reports(group).await;
+        let StepObstacles(obstacles) = &self.step_obstacles;
         let start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
+            obstacles.send_modify(|all| drop(all.insert(key.clone(), fault)));
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        obstacles.send_modify(|all| drop(all.remove(key)));
     }
 
     /// Without the reports, admission would leave out checks such as the rehearsal.

@@ -186,7 +186,7 @@ fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> bool {
         .into_iter()
         .filter(|effect| effect.undone_by.is_none())
         .filter(|effect| matches!(effect.part, Part::Configs(revision) if revision.number > target))
-        .any(|effect| is_harm_seen(sources, name, effect.plugin, effect.part))
+        .any(|effect| is_harm_seen(sources, name, &effect))
 }
 
 /// Finds revision `to`, or by default the one before the newest.

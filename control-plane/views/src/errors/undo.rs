@@ -176,19 +176,9 @@ impl<'a> GroupChanges<'a> {
     }
 
     fn format_undo(&self, change: &Change, plugins: Vec<String>) -> Fix {
-        let mut command = SuggestedCommand::new("undo").arg(change.number);
-        for plugin in &plugins {
-            command = command.arg("--plugin").arg(plugin);
-        }
-        Fix {
-            command: command.group(self.name).to_string(),
-            undo: Some(v1::SuggestedUndo {
-                group: self.name.to_string(),
-                id: change.number,
-                plugins,
-            }),
-        }
-    }
+let undo = v1::SuggestedUndo { group: self.name.to_string(), id: change.number, plugins };
+Fix { command: undo.to_command().to_string(), undo: Some(undo) }
+}
 
     /// The command that takes back the plugin's last revision.
     fn format_plugin_undo(&self, plugin: &PluginName) -> Option<SuggestedCommand> {
@@ -238,10 +228,7 @@ fn may_conflict(revision: &ConfigRevision, later: Part<'_>, plugin: &str) -> boo
         return false;
     };
     match (find_edits(revision, plugin), find_edits(later, plugin)) {
-        (Some(own), Some(later)) if own.more + later.more == 0 => own
-            .first
-            .iter()
-            .any(|edit| later.first.iter().any(|other| other.scope == edit.scope)),
+        (Some(own), Some(later)) => own.may_overlap(later),
         _ => true,
     }
 }

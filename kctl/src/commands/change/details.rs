@@ -4,7 +4,7 @@ use kctl_shared::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigCh
 use serde::Serialize;
 
 use super::releases::ReleaseDifferences;
-use super::text::{describe_origin, describe_outcome, describe_step_state, indent, suggest_undo};
+use super::text::{describe_origin, describe_outcome, describe_step_state, indent};
 use crate::command_context::CommandContext;
 use crate::commands::config::inline_json::inline_json;
 use crate::commands::config::report::{describe_change, join_lines};
@@ -73,7 +73,7 @@ fn render(change: &ChangeView, steps: &[Step<'_>]) -> String {
         "missing"
     };
     lines.extend(change.missing.iter().map(|task| format!("{label}: {task}")));
-    if let Some(undo) = suggest_undo(change) {
+    if let Some(undo) = change.suggest_undo() {
         lines.push(adapt_suggestions(&format!("undo: {undo}")));
     }
     fold(&join_lines(&lines))

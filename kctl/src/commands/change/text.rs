@@ -49,15 +49,6 @@ pub fn describe_origin(change: &ChangeView) -> String {
     text
 }
 
-/// `None` if the leader would reject the undo.
-pub fn suggest_undo(change: &ChangeView) -> Option<SuggestedCommand> {
-    change.undoable.then(|| {
-        SuggestedCommand::new("undo")
-            .arg(change.id)
-            .group(&change.group)
-    })
-}
-
 pub fn indent(line: impl AsRef<str>) -> String {
     format!("    {}", line.as_ref())
 }

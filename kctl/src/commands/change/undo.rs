@@ -9,7 +9,6 @@ use super::explain_old_members;
 use super::follow::{Followed, ensure_succeeded, follow};
 use super::masking::mask_change;
 use super::plan::Plan;
-use super::text::suggest_undo;
 use crate::cli::{ChangeUndoArgs, FlowArgs};
 use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
@@ -135,7 +134,7 @@ fn describe_success(followed: &Followed) -> String {
             change.id
         ),
     };
-    if let Some(undo) = suggest_undo(change) {
+    if let Some(undo) = change.suggest_undo() {
         heading += &adapt_suggestions(&format!("   undo: {undo}"));
     }
     let checks = followed

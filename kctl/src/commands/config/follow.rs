@@ -23,7 +23,6 @@ use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::{ChangeApi, ConfigApi};
 use crate::command_context::CommandContext;
-use crate::commands::change::text::suggest_undo;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, plain_note};
 use crate::progress::{WaitThrottle, show_warnings};
@@ -115,7 +114,7 @@ async fn find_undo(
     };
     // An error here must not hide that Kong has the revision.
     let details = ctx.client.unary(ChangeApi::get, request).await.ok()?;
-    suggest_undo(&details.change?)
+    details.change?.suggest_undo()
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.

@@ -7,12 +7,7 @@ use crate::suggestion::SuggestedCommand;
 
 impl DenialsView {
     pub fn suggest_undo(&self) -> SuggestedCommand {
-        let undo = self.undo.clone().unwrap_or_default();
-        let mut command = SuggestedCommand::new("undo").arg(undo.id);
-        for plugin in &undo.plugins {
-            command = command.arg("--plugin").arg(plugin);
-        }
-        command.group(&undo.group)
+        self.undo.clone().unwrap_or_default().to_command()
     }
 
     pub fn suggest_accept(&self) -> SuggestedCommand {
@@ -41,6 +36,7 @@ fn build_item(group: &GroupView, denials: &DenialsView) -> AttentionItem {
     );
     let remedy = Remedy {
         text: denials.suggest_undo().to_string(),
+        undo: denials.undo.clone(),
         ..Default::default()
     };
     AttentionItem::new(Severity::Error, Code::CONFIG_DENIES, message, remedy).with_subject(subject)

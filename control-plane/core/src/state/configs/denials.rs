@@ -137,10 +137,7 @@ fn may_conflict(own: &Effect<'_>, later: &Effect<'_>) -> bool {
         return false;
     }
     match (find_edits(own), find_edits(later)) {
-        (Some(edits), Some(later_edits)) if edits.more + later_edits.more == 0 => edits
-            .first
-            .iter()
-            .any(|edit| edits_scope(later, &edit.scope)),
+        (Some(edits), Some(later_edits)) => edits.may_overlap(later_edits),
         _ => true,
     }
 }

@@ -115,6 +115,12 @@ pub struct Edit {
 }
 
 impl PluginEdits {
+    /// Whether both may have edited the same configuration.
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        let has_unnamed_edits = self.more + other.more > 0;
+        has_unnamed_edits || self.first.iter().any(|edit| other.first.iter().any(|other| other.scope == edit.scope))
+    }
+
     /// One line for each edit, such as "key-auth, service shop: key_names". The audit log has
     /// these lines, so they are part of the format.
     pub fn describe(&self, plugin: &str) -> Vec<String> {

@@ -40,8 +40,8 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
         .arg(id)
         .group(&change.group);
     text += &format!(".\n  details: {history}");
-    if change.outcome == ChangeOutcome::Partial && change.undoable {
-        text += &format!("   undo: {}", suggest_undo(change));
+    if change.outcome == ChangeOutcome::Partial && let Some(undo) = change.suggest_undo() {
+        text += &format!("   undo: {undo}");
     }
     Some(text)
 }
@@ -54,12 +54,6 @@ fn join_tasks(tasks: &[String]) -> String {
         }
         _ => tasks.join("; "),
     }
-}
-
-pub fn suggest_undo(change: &ChangeView) -> SuggestedCommand {
-    SuggestedCommand::new("undo")
-        .arg(change.id)
-        .group(&change.group)
 }
 
 /// Fails unless the ended change has succeeded. A step that the leader rejected has the exit code

@@ -11,12 +11,13 @@ use kctl_shared::proto::v1::{
 };
 use serde_json::json;
 
+use crate::commands::change::masking::mask_change;
 use crate::cli::{FlowArgs, TargetArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::follow_operations;
 use crate::commands::change::follow::limits::until_ctrl_c;
-use crate::commands::change::follow::outcome::{print_remainder, suggest_undo};
+use crate::commands::change::follow::outcome::print_remainder;
 use crate::commands::change::follow::steps::fetch_change;
 use crate::commands::config::RevisionResult;
 use crate::commands::config::environment::EnvValues;
@@ -220,21 +221,15 @@ impl<'a> Results<'a> {
     }
 
     fn print_success(&self) -> Outcome {
-        match &self.change {
-            Some(change)
-                if change.outcome == ChangeOutcome::Succeeded
-                    && change.undoable
-                    && self.ctx.printer.is_table() =>
-            {
-                let line = format!(
-                    "✔ Change {} is complete.   undo: {}\n",
-                    change.id,
-                    suggest_undo(change)
-                );
-                self.ctx.printer.print_text(&adapt_suggestions(&line))
-            }
-            _ => Ok(()),
+        if let Some(change) = &self.change
+            && change.outcome == ChangeOutcome::Succeeded
+            && self.ctx.printer.is_table()
+            && let Some(undo) = change.suggest_undo()
+        {
+            let line = format!("✔ Change {} is complete.   undo: {undo}\n", change.id);
+            self.ctx.printer.print_text(&adapt_suggestions(&line))?;
         }
+        Ok(())
     }
 
     fn print_document(self, outcome: &Outcome) -> Outcome {
@@ -259,11 +254,3 @@ impl<'a> Results<'a> {
     }
 }
 
-/// A change names routes and quotes errors, which may have values of environment variables.
-fn mask_change(change: &mut ChangeView, values: &EnvValues) {
-    let lines = change.steps.iter_mut().flat_map(|step| &mut step.what);
-    let message = change.error.as_mut().map(|error| &mut error.message);
-    for text in lines.chain(&mut change.missing).chain(message) {
-        *text = values.mask_text(text);
-    }
-}

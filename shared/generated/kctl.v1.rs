@@ -137,6 +137,10 @@ pub struct StatusView {
     pub attention: ::prost::alloc::vec::Vec<AttentionView>,
     #[prost(message, repeated, tag = "6")]
     pub groups: ::prost::alloc::vec::Vec<GroupView>,
+    /// The running changes and the five newest of each group, newest first.
+    #[prost(message, repeated, tag = "7")]
+    #[serde(default)]
+    pub changes: ::prost::alloc::vec::Vec<ChangeView>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -157,6 +161,10 @@ pub struct AttentionView {
     /// The command or edit that fixes it.
     #[prost(string, tag = "6")]
     pub fix: ::prost::alloc::string::String,
+    /// Set if `fix` is a `kctl undo`.
+    #[prost(message, optional, tag = "7")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: ::core::option::Option<SuggestedUndo>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -287,6 +295,10 @@ pub struct PluginErrorView {
     /// These are exits of the server of a plugin in Go, and `message` tells of the latest.
     #[prost(bool, tag = "7")]
     pub is_exit: bool,
+    /// Set if `fix` is a `kctl undo`.
+    #[prost(message, optional, tag = "8")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: ::core::option::Option<SuggestedUndo>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -352,6 +364,30 @@ pub struct GroupView {
     /// A node is comparing the plugin configurations with Kong for the first time, or is writing differences.
     #[prost(bool, tag = "17")]
     pub configs_comparing: bool,
+    /// Migrations that kctl does not finish, because the installed releases lack them.
+    #[prost(message, repeated, tag = "20")]
+    pub pending_teardowns: ::prost::alloc::vec::Vec<MigrationView>,
+    /// What happens when a change of configurations turns successes into denials: "report" or "undo".
+    #[prost(string, tag = "18")]
+    pub config_denials: ::prost::alloc::string::String,
+    /// Newest first.
+    #[prost(message, repeated, tag = "19")]
+    pub denials: ::prost::alloc::vec::Vec<DenialsView>,
+}
+/// A revision of configurations that has turned steady successes into 4xx, and is neither taken back nor accepted.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DenialsView {
+    #[prost(uint32, tag = "1")]
+    pub revision: u32,
+    /// The plugins whose configurations can be the cause.
+    #[prost(string, repeated, tag = "2")]
+    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names the change, these configurations, the route and its figures.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub undo: ::core::option::Option<SuggestedUndo>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -452,6 +488,10 @@ pub struct ProblemFacts {
     /// With `undo_command`: the message without that advice.
     #[prost(string, tag = "4")]
     pub symptom: ::prost::alloc::string::String,
+    /// Set if `undo_command` is a `kctl undo`.
+    #[prost(message, optional, tag = "5")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: ::core::option::Option<SuggestedUndo>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -540,6 +580,10 @@ pub struct PluginView {
     /// While an upgrade runs or rolls back: the nodes on the new release, then those on the former one.
     #[prost(message, repeated, tag = "21")]
     pub upgrade: ::prost::alloc::vec::Vec<ReleaseNodes>,
+    /// On how many nodes it throws errors now, or its server exits.
+    #[prost(uint32, tag = "22")]
+    #[serde(default)]
+    pub throwing: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -717,6 +761,31 @@ pub struct OperationView {
     /// The part of `old_traffic` and `new_traffic` that is on the plugin's routes.
     #[prost(message, optional, tag = "31")]
     pub routes: ::core::option::Option<RoutesView>,
+    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
+    #[prost(uint32, tag = "32")]
+    #[serde(default)]
+    pub change: u32,
+    /// After a rollback: the migrations that the operation ran. They stay in the database. Empty below feature level 6.
+    #[prost(message, repeated, tag = "33")]
+    pub migrations_left: ::prost::alloc::vec::Vec<MigrationView>,
+}
+/// A database migration whose release was taken back.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MigrationView {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Of the release that ran it.
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    /// Its second part has not run.
+    #[prost(bool, tag = "4")]
+    pub teardown_pending: bool,
+    /// The rollout ended without showing whether it ran.
+    #[prost(bool, tag = "5")]
+    pub uncertain: bool,
 }
 /// How the new release treated the same requests as the former one, in scratch Kongs on one node.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1020,6 +1089,106 @@ pub struct NodeStepView {
     #[serde(with = "crate::time::rfc3339", default)]
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
 }
+/// What one command did in a group.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeView {
+    /// From 1 in each group. Below feature level 6, the ids shift when kctl forgets old operations and revisions.
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// "apply", "install", "configure", "remove" or "undo".
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// Empty if it is no longer known.
+    #[prost(string, tag = "4")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    #[serde(with = "crate::time::rfc3339", default)]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// "running", "succeeded", "partial" (see `missing`), "failed" (nothing of it is in effect) or "undone".
+    #[prost(string, tag = "7")]
+    pub outcome: ::prost::alloc::string::String,
+    /// Why it did not succeed, and the command to try next.
+    #[prost(message, optional, tag = "8")]
+    pub error: ::core::option::Option<ErrorView>,
+    #[prost(string, tag = "9")]
+    pub hint: ::prost::alloc::string::String,
+    /// What it was to do and has not done, e.g. "write 2 configurations of key-auth".
+    #[prost(string, repeated, tag = "10")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "11")]
+    pub steps: ::prost::alloc::vec::Vec<ChangeStepView>,
+    /// The change that this one takes back; else 0.
+    #[prost(uint32, tag = "12")]
+    pub undoes: u32,
+    /// The changes that took back all or a part of it.
+    #[prost(uint32, repeated, tag = "13")]
+    pub undone_by: ::prost::alloc::vec::Vec<u32>,
+    /// It is an undo that began while clients were harmed.
+    #[prost(bool, tag = "14")]
+    pub rescue: bool,
+    /// A part of it runs or is in effect, and its undo does not return to a harmful state. The undo may still meet a conflict.
+    #[prost(bool, tag = "15")]
+    pub undoable: bool,
+    /// Only from ChangeService.Get: why the leader cannot start the next step yet.
+    #[prost(message, optional, tag = "16")]
+    pub obstacle: ::core::option::Option<ErrorView>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeStepView {
+    /// "install", "configure", "remove"; in an undo also "abort" (running operations), "return" (to former releases) and "revert"
+    /// (a revision of configurations).
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// "pending", "running", "succeeded", "partial", "failed" or "skipped".
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// One line for each release and configuration: "rate-guard 1.0.0 → 1.1.0", "key-auth, service shop: key_names". Until the
+    /// step starts: what it will do. Empty if it had nothing to do.
+    #[prost(string, repeated, tag = "3")]
+    pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "5")]
+    pub releases: ::prost::alloc::vec::Vec<ReleaseChangeView>,
+    /// The revision of the group's configurations that it made; else 0.
+    #[prost(uint32, tag = "6")]
+    pub revision: u32,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseChangeView {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub operation: ::prost::alloc::string::String,
+    /// Empty for a first install.
+    #[prost(string, tag = "3")]
+    pub from_version: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub from_digest: ::prost::alloc::string::String,
+    /// Empty for a removal.
+    #[prost(string, tag = "5")]
+    pub to_version: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub to_digest: ::prost::alloc::string::String,
+}
+/// The arguments of a suggested undo, as UndoChangeRequest takes them.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestedUndo {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub id: u32,
+    #[prost(string, repeated, tag = "3")]
+    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldNodesRequest {
@@ -1119,6 +1288,9 @@ pub struct SetGroupRequest {
     /// Accept plugins without a signature again.
     #[prost(bool, tag = "13")]
     pub no_signers: bool,
+    /// When a change of configurations turns successes into denials: "report" or "undo"; empty: no change.
+    #[prost(string, tag = "14")]
+    pub config_denials: ::prost::alloc::string::String,
 }
 /// Which nodes a change is for. Exactly one of the fields must be set.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1251,6 +1423,29 @@ pub struct InstallRequest {
     /// Let the release drop values of configurations whose fields it lacks, as a downgrade may. Ignored below feature level 5.
     #[prost(bool, tag = "21")]
     pub drop_values: bool,
+    /// Install the release even if it lacks a migration whose teardown has run.
+    #[prost(bool, tag = "22")]
+    pub force_migrations: bool,
+    /// For a dry run of a release that is not uploaded yet: its migrations. If absent, they are not checked.
+    #[prost(message, optional, tag = "23")]
+    pub migrations: ::core::option::Option<DeclaredMigrations>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeclaredMigrations {
+    #[prost(message, repeated, tag = "1")]
+    pub migrations: ::prost::alloc::vec::Vec<DeclaredMigration>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeclaredMigration {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Digest of its code, without comments and white space.
+    #[prost(string, tag = "2")]
+    pub content: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub has_teardown: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1407,6 +1602,9 @@ pub struct UndoRequest {
     /// Go back even if the release rejects configurations that the plugin has in Kong.
     #[prost(bool, tag = "9")]
     pub force_config: bool,
+    /// As in InstallRequest.
+    #[prost(bool, tag = "10")]
+    pub force_migrations: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6810,6 +7008,12 @@ pub struct ApplyConfigsRequest {
     /// Do not watch the revision on traffic, and do not undo it for what clients get.
     #[prost(bool, tag = "6")]
     pub no_traffic_check: bool,
+    /// As in StartChangeRequest. ChangeService.List finds the running change by it.
+    #[prost(string, tag = "7")]
+    pub intent: ::prost::alloc::string::String,
+    /// Intended effects: "4xx" (routes deny the requests that they served).
+    #[prost(string, repeated, tag = "8")]
+    pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6932,6 +7136,17 @@ pub struct ConfigRevisionView {
     /// The revision that this one restores.
     #[prost(uint32, optional, tag = "14")]
     pub undo_to: ::core::option::Option<u32>,
+    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
+    #[prost(uint32, tag = "15")]
+    pub change: u32,
+    #[prost(string, tag = "16")]
+    pub author: ::prost::alloc::string::String,
+    /// As in ChangeStepView.
+    #[prost(string, repeated, tag = "17")]
+    pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set while its denials are a problem.
+    #[prost(message, optional, tag = "18")]
+    pub denials: ::core::option::Option<DenialsView>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6947,6 +7162,23 @@ pub struct UndoConfigsRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptConfigsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcceptConfigsResponse {
+    /// Empty if there was nothing to accept.
+    #[prost(message, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<DenialsView>,
 }
 /// The values that the last change of a plugin's release has taken out of effect.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -7206,6 +7438,31 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Undo"));
             crate::protocol::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
+        pub async fn accept(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptConfigsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ConfigService/Accept",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kctl.v1.ConfigService", "Accept"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7278,6 +7535,16 @@ pub mod config_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::ConfigsAccepted>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
+        fn accept(
+            &self,
+            request: tonic::Request<super::AcceptConfigsRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::AcceptConfigsResponse>,
                 tonic::Status,
             >,
         > + Send;
@@ -7636,6 +7903,52 @@ pub mod config_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/kctl.v1.ConfigService/Accept" => {
+                    #[allow(non_camel_case_types)]
+                    struct AcceptSvc<T: ConfigService>(pub Arc<T>);
+                    impl<
+                        T: ConfigService,
+                    > tonic::server::UnaryService<super::AcceptConfigsRequest>
+                    for AcceptSvc<T> {
+                        type Response = super::AcceptConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AcceptConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConfigService>::accept(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AcceptSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -7673,6 +7986,690 @@ pub mod config_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "kctl.v1.ConfigService";
     impl<T> tonic::server::NamedService for ConfigServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListChangesRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Only the changes that touch this plugin.
+    #[prost(string, tag = "2")]
+    pub plugin: ::prost::alloc::string::String,
+    /// 0: all that are kept.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Only the running change with this intent; see StartChangeRequest. Needs the role operator.
+    #[prost(string, tag = "4")]
+    pub intent: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChangesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<ChangeView>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetChangeRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub id: u32,
+    /// Leave out ChangeDetails.steps, which is cheaper for a client that polls.
+    #[prost(bool, tag = "3")]
+    pub brief: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeDetails {
+    /// For a dry run: the plan, with the id 0.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<ChangeView>,
+    /// One for each step of `change`.
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<ChangeStepDetails>,
+    /// Only from Undo: the change that it takes back, and what to know before.
+    #[prost(message, optional, tag = "3")]
+    pub undone: ::core::option::Option<ChangeView>,
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeStepDetails {
+    /// Start and Undo answer with plans, as the dry run of an install or a removal does.
+    #[prost(message, repeated, tag = "1")]
+    pub operations: ::prost::alloc::vec::Vec<OperationAccepted>,
+    /// A revision from before feature level 6 has all values masked, because kctl does not know which are secret.
+    #[prost(message, repeated, tag = "2")]
+    pub configs: ::prost::alloc::vec::Vec<ConfigChange>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartChangeRequest {
+    /// Client-minted UUID; the same id with the same body or intent returns the same change. Optional in REST.
+    #[prost(string, tag = "1")]
+    pub request_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// At most 64. The `request_id`, `group`, `reason`, `dry_run` and `rehearse` of their requests are ignored.
+    #[prost(message, repeated, tag = "4")]
+    pub steps: ::prost::alloc::vec::Vec<ChangeStepRequest>,
+    /// A hash of the state that the client wants, of at most 128 bytes. While a change with the same intent runs, the answer is
+    /// that change.
+    #[prost(string, tag = "5")]
+    pub intent: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+/// Exactly one field must be set. A list has at most 32 plugins.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeStepRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub installs: ::prost::alloc::vec::Vec<InstallRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub configs: ::core::option::Option<ConfigStepRequest>,
+    #[prost(message, repeated, tag = "3")]
+    pub removals: ::prost::alloc::vec::Vec<RemoveRequest>,
+    #[prost(message, repeated, tag = "4")]
+    pub undos: ::prost::alloc::vec::Vec<UndoRequest>,
+}
+/// With `prune`, this step leaves the configurations of a plugin that the change removes to that removal.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigStepRequest {
+    #[prost(message, optional, tag = "1")]
+    pub configs: ::core::option::Option<ConfigsRequest>,
+    #[prost(bool, tag = "2")]
+    pub no_traffic_check: bool,
+    /// As in ApplyConfigsRequest.
+    #[prost(string, repeated, tag = "3")]
+    pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The differences that the client expects.
+    #[prost(message, repeated, tag = "4")]
+    pub planned: ::prost::alloc::vec::Vec<ConfigChange>,
+    /// Stop the change if other differences are due, except those in `unplanned`.
+    #[prost(bool, tag = "5")]
+    pub only_planned: bool,
+    #[prost(message, repeated, tag = "6")]
+    pub unplanned: ::prost::alloc::vec::Vec<UnplannedField>,
+}
+/// A field whose changes a plan cannot foresee, because an install changes it in the plugin's schema.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnplannedField {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    /// E.g. "config.minute". Empty: all configurations of the plugin.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoChangeRequest {
+    #[prost(string, tag = "1")]
+    pub request_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// 0: the newest change.
+    #[prost(uint32, tag = "3")]
+    pub id: u32,
+    /// Take back only what the change did to these plugins; empty: all.
+    #[prost(string, repeated, tag = "4")]
+    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    /// As in UndoRequest.
+    #[prost(bool, tag = "7")]
+    pub force_config: bool,
+    #[prost(bool, tag = "8")]
+    pub force_migrations: bool,
+    /// As in RemoveRequest, for the undo of a first install.
+    #[prost(bool, tag = "9")]
+    pub configs_gone: bool,
+}
+/// Generated client implementations.
+pub mod change_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// A change is what one command did in a group: its installs, revisions of configurations and removals.
+    #[derive(Debug, Clone)]
+    pub struct ChangeServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ChangeServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ChangeServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ChangeServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ChangeServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// The changes of a group, newest first.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListChangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ChangeService/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kctl.v1.ChangeService", "List"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// One change, with its operations and the values that it changed.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetChangeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeDetails>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ChangeService/Get",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kctl.v1.ChangeService", "Get"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
+        pub async fn start(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartChangeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeDetails>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ChangeService/Start",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kctl.v1.ChangeService", "Start"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Begins a change that takes another one back and keeps later ones. Needs feature level 6.
+        pub async fn undo(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndoChangeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeDetails>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ChangeService/Undo",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kctl.v1.ChangeService", "Undo"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod change_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ChangeServiceServer.
+    pub trait ChangeService: std::marker::Send + std::marker::Sync + 'static {
+        /// The changes of a group, newest first.
+        fn list(
+            &self,
+            request: tonic::Request<super::ListChangesRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ListChangesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// One change, with its operations and the values that it changed.
+        fn get(
+            &self,
+            request: tonic::Request<super::GetChangeRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ChangeDetails>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
+        fn start(
+            &self,
+            request: tonic::Request<super::StartChangeRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ChangeDetails>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Begins a change that takes another one back and keeps later ones. Needs feature level 6.
+        fn undo(
+            &self,
+            request: tonic::Request<super::UndoChangeRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ChangeDetails>,
+                tonic::Status,
+            >,
+        > + Send;
+    }
+    /// A change is what one command did in a group: its installs, revisions of configurations and removals.
+    #[derive(Debug)]
+    pub struct ChangeServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ChangeServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ChangeServiceServer<T>
+    where
+        T: ChangeService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/kctl.v1.ChangeService/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: ChangeService>(pub Arc<T>);
+                    impl<
+                        T: ChangeService,
+                    > tonic::server::UnaryService<super::ListChangesRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListChangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeService>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kctl.v1.ChangeService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: ChangeService>(pub Arc<T>);
+                    impl<
+                        T: ChangeService,
+                    > tonic::server::UnaryService<super::GetChangeRequest>
+                    for GetSvc<T> {
+                        type Response = super::ChangeDetails;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetChangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kctl.v1.ChangeService/Start" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartSvc<T: ChangeService>(pub Arc<T>);
+                    impl<
+                        T: ChangeService,
+                    > tonic::server::UnaryService<super::StartChangeRequest>
+                    for StartSvc<T> {
+                        type Response = super::ChangeDetails;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartChangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeService>::start(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kctl.v1.ChangeService/Undo" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndoSvc<T: ChangeService>(pub Arc<T>);
+                    impl<
+                        T: ChangeService,
+                    > tonic::server::UnaryService<super::UndoChangeRequest>
+                    for UndoSvc<T> {
+                        type Response = super::ChangeDetails;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndoChangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ChangeService>::undo(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndoSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ChangeServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "kctl.v1.ChangeService";
+    impl<T> tonic::server::NamedService for ChangeServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

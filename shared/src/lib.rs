@@ -35,6 +35,7 @@ pub use presentation::{
     route_table, size, suggestion, word,
 };
 pub use protocol::{
-    change, codec, convert, level, member_state, node_state, open_enum, operation, proto, saved_entities,
+    change, codec, convert, level, member_state, node_state, open_enum, operation, proto,
+    saved_entities,
 };
 pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};

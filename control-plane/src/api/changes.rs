@@ -192,7 +192,9 @@ impl Api {
         let obstacle = self.step_obstacles.find(group, number);
         Ok(v1::ChangeView {
             obstacle: obstacle.map(|fault| kctl_views::error(&fault.into())),
-            ..self.publisher.view(|sources| sources.change(group, number))?
+            ..self
+                .publisher
+                .view(|sources| sources.change(group, number))?
         })
     }
 

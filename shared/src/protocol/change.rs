@@ -72,7 +72,11 @@ impl ChangeView {
 
     /// The command that takes the change back, unless it would be refused.
     pub fn suggest_undo(&self) -> Option<SuggestedCommand> {
-        self.undoable.then(|| SuggestedCommand::new("undo").arg(self.id).group(&self.group))
+        self.undoable.then(|| {
+            SuggestedCommand::new("undo")
+                .arg(self.id)
+                .group(&self.group)
+        })
     }
 
     pub fn touches(&self, plugin: &str) -> bool {

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kctl_core::state::ClusterState;
@@ -19,6 +18,7 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::runtime::Poller;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::access::{Caller, Privilege};

@@ -20,10 +20,11 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
 
-use super::edits::routes_of;
 use super::compare::ComparedRequest;
+use super::edits::routes_of;
 use super::views::summarize;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;

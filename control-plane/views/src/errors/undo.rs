@@ -176,9 +176,16 @@ impl<'a> GroupChanges<'a> {
     }
 
     fn format_undo(&self, change: &Change, plugins: Vec<String>) -> Fix {
-let undo = v1::SuggestedUndo { group: self.name.to_string(), id: change.number, plugins };
-Fix { command: undo.to_command().to_string(), undo: Some(undo) }
-}
+        let undo = v1::SuggestedUndo {
+            group: self.name.to_string(),
+            id: change.number,
+            plugins,
+        };
+        Fix {
+            command: undo.to_command().to_string(),
+            undo: Some(undo),
+        }
+    }
 
     /// The command that takes back the plugin's last revision.
     fn format_plugin_undo(&self, plugin: &PluginName) -> Option<SuggestedCommand> {

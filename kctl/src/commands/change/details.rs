@@ -67,6 +67,9 @@ fn render(change: &ChangeView, steps: &[Step<'_>]) -> String {
             adapt_suggestions(&change.hint)
         ));
     }
+    if let Some(obstacle) = &change.obstacle {
+        lines.push(format!("… {}   {}", obstacle.message, obstacle.code));
+    }
     let label = if change.is_running() {
         "to do"
     } else {

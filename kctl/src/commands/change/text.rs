@@ -2,7 +2,6 @@
 
 use kctl_shared::change::{ChangeOutcome, ChangeStepState};
 use kctl_shared::proto::v1::ChangeView;
-use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::output::{Table, format_time, replace_controls};
 

@@ -118,7 +118,11 @@ impl PluginEdits {
     /// Whether both may have edited the same configuration.
     pub fn may_overlap(&self, other: &Self) -> bool {
         let has_unnamed_edits = self.more + other.more > 0;
-        has_unnamed_edits || self.first.iter().any(|edit| other.first.iter().any(|other| other.scope == edit.scope))
+        has_unnamed_edits
+            || self
+                .first
+                .iter()
+                .any(|edit| other.first.iter().any(|other| other.scope == edit.scope))
     }
 
     /// One line for each edit, such as "key-auth, service shop: key_names". The audit log has

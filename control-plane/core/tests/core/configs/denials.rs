@@ -63,6 +63,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
         watch.separate_scopes.insert(scope.clone(), routes);
         let edits = by_plugin.entry((*plugin).to_owned()).or_default();
         edits.first.push(Edit {
+            routes: Default::default(),
             scope,
             what: "created".into(),
         });

@@ -3,7 +3,7 @@
 
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    AcceptConfigsRequest, ChangeDetails, ChangeView, DenialsView, UndoChangeRequest,
+    AcceptConfigsRequest, ChangeDetails, ChangeView, DenialsView, SuggestedUndo, UndoChangeRequest,
 };
 use kctl_shared::suggestion::SuggestedCommand;
 
@@ -66,10 +66,11 @@ impl ChangeAction {
     async fn preview_undo(&self, request: &PageRequest) -> Result<Preview, Fault> {
         let details = self.send_undo(request, String::new(), Mode::DryRun).await?;
         let ChangeId { group, number } = &self.change;
-        let mut command = SuggestedCommand::new("undo").arg(number);
-        for plugin in &self.plugins {
-            command = command.arg("--plugin").arg(plugin);
-        }
+        let undo = SuggestedUndo {
+            group: group.to_string(),
+            id: *number,
+            plugins: self.plugins.clone(),
+        };
         Ok(Preview {
             title: format!("undo change {number} in group {group}"),
             text: details
@@ -82,7 +83,7 @@ impl ChangeAction {
                 .as_ref()
                 .map(|plan| ChangeSteps::new(plan, &details.steps, request)),
             warnings: list_warnings(&details),
-            command: command.group(group).to_string(),
+            command: undo.to_command().to_string(),
             back: self.change.address(),
             terms: list_terms(&details).join("\n"),
             ..Preview::default()

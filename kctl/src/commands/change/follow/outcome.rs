@@ -40,7 +40,9 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
         .arg(id)
         .group(&change.group);
     text += &format!(".\n  details: {history}");
-    if change.outcome == ChangeOutcome::Partial && let Some(undo) = change.suggest_undo() {
+    if change.outcome == ChangeOutcome::Partial
+        && let Some(undo) = change.suggest_undo()
+    {
         text += &format!("   undo: {undo}");
     }
     Some(text)

@@ -106,7 +106,12 @@ async fn poll_while(
 
 fn print_wait(change: &ChangeView) {
     if let Some(obstacle) = &change.obstacle {
-        plain_note!("… change {} waits: {}   {}", change.id, obstacle.message, obstacle.code);
+        plain_note!(
+            "… change {} waits: {}   {}",
+            change.id,
+            obstacle.message,
+            obstacle.code
+        );
         return;
     }
     let open_step = change.steps.iter().find(|step| {

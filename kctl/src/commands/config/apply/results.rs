@@ -11,7 +11,6 @@ use kctl_shared::proto::v1::{
 };
 use serde_json::json;
 
-use crate::commands::change::masking::mask_change;
 use crate::cli::{FlowArgs, TargetArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
@@ -19,8 +18,8 @@ use crate::commands::change::follow::follow_operations;
 use crate::commands::change::follow::limits::until_ctrl_c;
 use crate::commands::change::follow::outcome::print_remainder;
 use crate::commands::change::follow::steps::fetch_change;
+use crate::commands::change::masking::mask_change;
 use crate::commands::config::RevisionResult;
-use crate::commands::config::environment::EnvValues;
 use crate::commands::config::follow::wait_and_print;
 use crate::commands::config::inline_json::inline_json;
 use crate::commands::config::report::DiffOutput;
@@ -253,4 +252,3 @@ impl<'a> Results<'a> {
             .print_data(&document, "config", String::new)
     }
 }
-

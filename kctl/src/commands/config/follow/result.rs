@@ -2,10 +2,10 @@
 
 use kctl_shared::proto::v1::ConfigRevisionView;
 
-use crate::commands::config::denials;
 use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
+use crate::commands::config::denials;
 use crate::commands::config::environment::EnvValues;
 use crate::fail::{CliError, Outcome};
 use crate::output::note;

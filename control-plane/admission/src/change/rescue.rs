@@ -1,0 +1,86 @@
+//! Decides whether the undo of a change is a *rescue*.
+//!
+//! A rescue skips waits, and no later undo returns to what it took back. So the undo of an
+//! unrelated change must not become one just because it runs during an incident.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::changes::effects::{Effect, Part};
+use kctl_core::state::configs::ConfigRevision;
+use kctl_rollout::traffic::node_traffic::NodeTraffic;
+use kctl_rollout::traffic::{self, ongoing};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_views::ViewSources;
+
+/// Whether clients are harmed in a way that may come from the effect.
+pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect<'_>) -> bool {
+    let ViewSources {
+        state, fleet, now, ..
+    } = sources;
+    if let Part::Configs(revision) = effect.part
+        && (revision.harm().is_some() || is_denying(sources, group, effect.plugin, revision))
+    {
+        return true;
+    }
+
+    let nodes = list_reached_nodes(sources, group, effect.part);
+    let errors: Vec<_> = nodes
+        .iter()
+        .flat_map(|node| ongoing::list(state, fleet, node, now))
+        .collect();
+    match errors.first() {
+        _ if errors
+            .iter()
+            .any(|series| series.error.plugin == effect.plugin) =>
+        {
+            true
+        }
+        // Another plugin throws, which may explain all other harm.
+        Some(series) => is_suspected(sources, series.node, group, effect.change.number),
+        None => PluginName::parse(effect.plugin).is_ok_and(|plugin| {
+            nodes
+                .iter()
+                .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
+        }),
+    }
+}
+
+fn list_reached_nodes<'a>(
+    sources: ViewSources<'a>,
+    group: &'a GroupName,
+    part: Part<'_>,
+) -> BTreeSet<&'a NodeId> {
+    let ViewSources { state, fleet, .. } = sources;
+    let mut nodes: BTreeSet<_> = state.nodes_of(group).map(|(node, _)| node).collect();
+    if matches!(part, Part::Configs(_)) {
+        // Configurations also reach data planes in other groups.
+        let serving = NodeTraffic::of_serving_nodes(state, fleet, group);
+        nodes.extend(serving.iter().map(|traffic| traffic.node));
+    }
+    nodes.retain(|node| state.is_staying(node));
+    nodes
+}
+
+/// Whether the status suggests the undo of `change` for a problem of the node.
+fn is_suspected(sources: ViewSources<'_>, node: &NodeId, group: &GroupName, change: u32) -> bool {
+    let view = sources.node(node);
+    let for_errors = view.errors.iter().filter_map(|error| error.undo.as_ref());
+    let for_other_harm = view
+        .conditions
+        .iter()
+        .filter_map(|condition| condition.facts.as_ref()?.undo.as_ref());
+    for_errors
+        .chain(for_other_harm)
+        .any(|undo| undo.group == group.as_str() && undo.id == change)
+}
+
+fn is_denying(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    plugin: &str,
+    revision: &ConfigRevision,
+) -> bool {
+    sources.denials(group).iter().any(|denials| {
+        denials.revision == revision.number && denials.plugins.iter().any(|name| name == plugin)
+    })
+}

@@ -289,6 +289,7 @@ impl Browser {
                     "Page.captureScreenshot",
                     json!({"captureBeyondViewport": true, "clip": clip}),
                 );
+                fs::create_dir_all(&dir).unwrap();
                 let file = std::path::Path::new(&dir).join(format!("{name}-{device}.png"));
                 fs::write(
                     file,

@@ -11,9 +11,7 @@ use kctl_admission::change::{self, ChangePlan};
 use kctl_core::state::access::Role;
 use kctl_core::state::changes;
 use kctl_core::state::command::{Command, Event};
-use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::rejections::unknown_group;
-use kctl_kong_config::compare::Action;
 use kctl_shared::change::ChangeStepKind;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -34,8 +32,6 @@ use crate::access::ensure_role;
 
 /// How often an undo is planned if the change that it takes back keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
-/// The details list this many configurations of a removal. Its step counts them all.
-const MAX_DELETED_CONFIGS: usize = 1000;
 
 impl ChangeService for Api {
     async fn list(
@@ -207,19 +203,18 @@ impl Api {
         let mut steps = Vec::new();
         for step in &change.steps {
             let mut operations = Vec::new();
-            for release in &step.releases {
-                operations.push(
-                    self.describe_operation(&OperationId::new(&release.operation))
-                        .await?,
-                );
-            }
             let mut configs = self.load_edits(group, step.revision).await?;
             for release in &step.releases {
                 let id = OperationId::new(&release.operation);
-                configs.extend(
-                    self.consensus
-                        .with_state(|state| state.operation(&id).map(list_deleted_configs))?,
+                let operation = self
+                    .consensus
+                    .with_state(|state| state.operation(&id).cloned())?;
+                let note = self.follow_up_note(&operation).await;
+                operations.push(
+                    self.publisher
+                        .view(|sources| started_response(sources, &id, note))?,
                 );
+                configs.extend(self.list_edits_of_operation(&operation).await?);
             }
             steps.push(v1::ChangeStepDetails {
                 operations,
@@ -232,33 +227,6 @@ impl Api {
             ..Default::default()
         })
     }
-
-    /// What the request that started the operation would have answered.
-    async fn describe_operation(&self, id: &OperationId) -> Result<v1::OperationAccepted, Fault> {
-        let operation = self
-            .consensus
-            .with_state(|state| state.operation(id).cloned())?;
-        let note = self.follow_up_note(&operation).await;
-        self.publisher
-            .view(|sources| started_response(sources, id, note))
-    }
-}
-
-/// The configurations that a removal deletes. The log has their ids and scopes, but no values.
-fn list_deleted_configs(operation: &Operation) -> Vec<v1::ConfigChange> {
-    if operation.kind != OperationKind::Remove {
-        return Vec::new();
-    }
-    let entities = operation.entities.iter().take(MAX_DELETED_CONFIGS);
-    entities
-        .map(|(id, place)| v1::ConfigChange {
-            action: Action::Delete.into(),
-            id: id.clone(),
-            plugin: operation.plugin.to_string(),
-            scope: place.trim().to_owned(),
-            ..Default::default()
-        })
-        .collect()
 }
 
 /// Rejects an undo of configurations that a later change has restored already.

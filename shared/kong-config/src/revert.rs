@@ -34,6 +34,8 @@ pub struct Revert {
 pub struct Conflict {
     pub id: String,
     pub plugin: String,
+    /// Such as "config.minute"; empty for the whole configuration.
+    pub field: String,
     /// Such as "config.minute of rate-limiting for service shop".
     pub subject: String,
 }
@@ -172,6 +174,7 @@ impl Revert {
                 } else {
                     format!("{field} of {configuration}")
                 },
+                field,
             });
         }
     }

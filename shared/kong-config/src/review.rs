@@ -62,7 +62,8 @@ fn follows_from_release(
         })
 }
 
-fn is_within(path: &str, outer: &str) -> bool {
+/// Whether `path` is the field `outer`, or a part of it.
+pub fn is_within(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }

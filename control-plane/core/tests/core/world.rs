@@ -224,7 +224,7 @@ impl World {
                 )
             }
             Ok(_) => {
-                self.assert_audited(&before, at);
+                self.assert_audited(&before, at, &command);
                 // Replay of the same command on the same state gives the same state.
                 let mut replayed = before;
                 apply(&mut replayed, at, command).unwrap();

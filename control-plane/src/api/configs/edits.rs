@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits, is_outdated};
+use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::revert;
@@ -26,6 +28,8 @@ use crate::api::Api;
 
 /// The log names this many edits of each plugin, and counts the others.
 const NAMED_EDITS: usize = 10;
+/// As many as the preview of a removal lists.
+const MAX_EDITS_OF_OPERATION: usize = 1_000;
 
 fn sealing_context(group: &GroupName) -> String {
     format!("{group}/edits")
@@ -119,33 +123,83 @@ impl Api {
         Ok(Some((before, after)))
     }
 
-    /// Finds the newest of `revisions` that has edited one of the configurations `ids`. Returns its
-    /// number with that edit.
-    pub(super) async fn find_edit_of(
+    /// Finds the newest edit of `revisions` for which `select` has a result. Returns that with the
+    /// number of its revision.
+    pub(super) async fn find_edit<T>(
         &self,
         group: &GroupName,
         revisions: BTreeSet<u32>,
-        ids: &BTreeSet<&str>,
-    ) -> Result<Option<(u32, v1::ConfigChange)>, Fault> {
-        if ids.is_empty() {
-            return Ok(None);
-        }
+        select: impl Fn(&v1::ConfigChange) -> Option<T>,
+    ) -> Result<Option<(u32, T)>, Fault> {
         for number in revisions.into_iter().rev() {
-            let edits = self.load_edits(group, number).await?;
-            if let Some(edit) = edits
-                .into_iter()
-                .find(|edit| ids.contains(edit.id.as_str()))
+            if let Some(found) = self
+                .load_edits(group, number)
+                .await?
+                .iter()
+                .find_map(&select)
             {
-                return Ok(Some((number, edit)));
+                return Ok(Some((number, found)));
             }
         }
         Ok(None)
+    }
+
+    /// The configurations that a removal deletes, or that its undo restores. Their values are left
+    /// out, because no schema says which are secret.
+    pub(in crate::api) async fn list_edits_of_operation(
+        &self,
+        operation: &Operation,
+    ) -> Result<Vec<v1::ConfigChange>, Fault> {
+        if operation.entities.is_empty() {
+            return Ok(Vec::new());
+        }
+        // The operation knows routes and services by id. A set has the names, if kctl manages it.
+        let revisions = self.copy_configs(&operation.group).revisions;
+        let revision = revisions
+            .iter()
+            .rfind(|revision| revision.at <= operation.created_at);
+        let set = self
+            .load_config_set(&operation.group, revision.map(|revision| revision.set))
+            .await?;
+        let scopes: BTreeMap<_, _> = set
+            .entries
+            .iter()
+            .map(|entry| (entry.id.as_ref(), &entry.scope))
+            .collect();
+
+        let action = if operation.kind == OperationKind::Remove {
+            Action::Delete
+        } else {
+            Action::Create
+        };
+        let edits = operation
+            .entities
+            .iter()
+            .take(MAX_EDITS_OF_OPERATION)
+            .map(|(id, place)| v1::ConfigChange {
+                action: action.into(),
+                id: id.clone(),
+                plugin: operation.plugin.to_string(),
+                scope: scopes
+                    .get(&Some(id))
+                    .map_or_else(|| describe_place(place), |scope| scope.describe()),
+                ..Default::default()
+            });
+        Ok(edits.collect())
     }
 
     pub(super) fn copy_configs(&self, group: &GroupName) -> Configs {
         self.consensus
             .with_state(|state| Some(state.groups.get(group)?.configs.clone()))
             .unwrap_or_default()
+    }
+}
+
+/// Words the stored form in [`Operation::entities`], such as `route+consumer route=R,consumer=C`.
+fn describe_place(place: &str) -> String {
+    match place.trim().split_once(' ') {
+        Some((_, targets)) => targets.replace('=', " ").replace(',', ", "),
+        None => Scope::default().describe(),
     }
 }
 

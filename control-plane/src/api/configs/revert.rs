@@ -1,11 +1,15 @@
 //! The step of an undo that takes one revision of configurations back, and keeps later ones.
 
+use std::collections::BTreeSet;
+
 use kctl_admission::change::conflict;
-use kctl_core::state::changes::{Change, progress};
-use kctl_core::state::configs::Configs;
+use kctl_core::state::ClusterState;
+use kctl_core::state::changes::{Change, effects, progress};
+use kctl_core::state::model::Group;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::revert::{self, Conflict};
+use kctl_kong_config::review::is_within;
 use kctl_shared::change::ChangeStepKind;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -94,7 +98,7 @@ impl Api {
         };
         let current = self.load_current_set(group, configs.newest()).await?;
         let revert = revert::plan(&before, &after, &current, &step.plugins);
-        self.ensure_no_conflict(group, &configs, number, undo, &revert.conflicts)
+        self.ensure_no_conflict(group, number, undo, &revert.conflicts)
             .await?;
 
         Ok(Some(ConfigUpdate {
@@ -112,52 +116,73 @@ impl Api {
     async fn ensure_no_conflict(
         &self,
         group: &GroupName,
-        configs: &Configs,
         number: u32,
         undo: &Change,
         conflicts: &[Conflict],
     ) -> Result<(), Fault> {
-        let find_change = |revision| {
-            self.consensus.with_state(|state| {
-                state
-                    .groups
-                    .get(group)?
-                    .change_of_revision(revision)
-                    .cloned()
-            })
-        };
-        let Some(undone) = find_change(number) else {
+        if conflicts.is_empty() {
+            return Ok(());
+        }
+        let record = self
+            .consensus
+            .with_state(|state| state.groups.get(group).cloned())
+            .unwrap_or_default();
+        let Some(undone) = record.change_of_revision(number) else {
             return Ok(());
         };
-        let later = configs
-            .revisions
+        let later: BTreeSet<_> = record
+            .changes
             .iter()
-            .map(|revision| revision.number)
-            .filter(|later| {
-                *later > number
-                    && !undone
-                        .revisions()
-                        .chain(undo.revisions())
-                        .any(|own| own == *later)
-            })
+            .filter(|change| change.number != undone.number && change.number != undo.number)
+            .flat_map(Change::revisions)
+            .filter(|later| *later > number)
             .collect();
-        let ids = conflicts
-            .iter()
-            .map(|conflict| conflict.id.as_str())
-            .collect();
-        if let Some((revision, edit)) = self.find_edit_of(group, later, &ids).await?
-            && let Some(found) = conflicts.iter().find(|conflict| conflict.id == edit.id)
-        {
-            return Err(conflict(
-                group,
-                &undone,
-                find_change(revision).as_ref(),
-                &found.plugin,
-                &found.subject,
-            ));
+
+        // Name a change whose undo helps, if there is one. It may know the field by another name.
+        let lasting = self
+            .consensus
+            .with_state(|state| list_lasting_revisions(state, &record));
+        let same_field = |edit: &v1::ConfigChange| {
+            conflicts
+                .iter()
+                .find(|conflict| edits_field(edit, conflict))
+        };
+        let same_configuration =
+            |edit: &v1::ConfigChange| conflicts.iter().find(|conflict| conflict.id == edit.id);
+        let mut cause = self.find_edit(group, &later & &lasting, same_field).await?;
+        if cause.is_none() {
+            cause = self.find_edit(group, later, same_configuration).await?;
         }
-        Ok(())
+        let Some((revision, found)) = cause else {
+            return Ok(());
+        };
+        Err(conflict(
+            group,
+            undone,
+            record.change_of_revision(revision),
+            &found.plugin,
+            &found.subject,
+        ))
     }
+}
+
+/// The revisions that are in effect, without undos.
+fn list_lasting_revisions(state: &ClusterState, group: &Group) -> BTreeSet<u32> {
+    effects::list(state, group, &group.changes)
+        .into_iter()
+        .filter(|effect| effect.undone_by.is_none() && !effect.is_undo())
+        .filter_map(|effect| effect.change.steps[effect.step].revision)
+        .collect()
+}
+
+fn edits_field(edit: &v1::ConfigChange, conflict: &Conflict) -> bool {
+    let is_about_all_fields = conflict.field.is_empty() || edit.action != Action::Update;
+    edit.id == conflict.id
+        && (is_about_all_fields
+            || edit
+                .fields
+                .iter()
+                .any(|field| is_within(&field.path, &conflict.field)))
 }
 
 fn invert(mut edit: v1::ConfigChange) -> v1::ConfigChange {

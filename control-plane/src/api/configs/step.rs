@@ -3,7 +3,7 @@
 //! The installs before this step can take hours. So the step compares again, and stops the change
 //! rather than write an unreviewed difference, or overwrite a command that came in between.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::step_id;
 use kctl_admission::configs::accepts_denials;
@@ -88,8 +88,11 @@ impl Api {
             if step.only_planned && !covers(&step.planned, &step.unplanned, &due) {
                 return Err(outdated("the configurations in Kong"));
             }
-            let ids = due.iter().map(|change| change.id.as_str()).collect();
-            if let Some((_, edit)) = self.find_edit_of(group, later, &ids).await? {
+            let by_id: BTreeMap<_, _> = due.iter().map(|change| (&change.id, change)).collect();
+            if let Some((_, edit)) = self
+                .find_edit(group, later, |edit| by_id.get(&edit.id).copied())
+                .await?
+            {
                 return Err(outdated(&format!(
                     "the configuration of {} ({})",
                     edit.plugin, edit.scope

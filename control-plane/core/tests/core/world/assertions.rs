@@ -5,6 +5,7 @@
 //! files it has. An operation continues without an *excused* node, and includes only *staying*
 //! nodes: those that are neither leaving, nor ephemeral and silent.
 
+use kctl_core::state::Command;
 use kctl_core::state::operation::{OperationKind, StepKind};
 use kctl_core::state::{ClusterState, LogStamp};
 use kctl_shared::audit::verify;
@@ -127,8 +128,8 @@ impl World {
     }
 
     /// Asserts that the command at `at` left one chained audit record if it changed the state, and
-    /// else none.
-    pub(super) fn assert_audited(&self, before: &ClusterState, at: LogStamp) {
+    /// else none. A revision of configurations has one for each plugin.
+    pub(super) fn assert_audited(&self, before: &ClusterState, at: LogStamp, command: &Command) {
         let seed = self.seed;
         let old = &before.audit;
         let new = &self.state.audit;
@@ -139,14 +140,22 @@ impl World {
             ..self.state.clone()
         };
         let has_changed = without_bookkeeping != *before;
+        let records = match command {
+            _ if !has_changed => 0,
+            Command::SetConfigs { revision, .. } => revision
+                .edits
+                .as_ref()
+                .map_or(1, |edits| edits.by_plugin.len().max(1)),
+            _ => 1,
+        };
         assert_eq!(
             new.count,
-            old.count + u64::from(has_changed),
+            old.count + records as u64,
             "seed {seed}: one record for each change"
         );
 
-        if has_changed && let Some(record) = new.recent.back() {
-            assert_eq!(record.seq, new.count);
+        if has_changed && let Some(record) = new.recent.iter().nth_back(records - 1) {
+            assert_eq!(record.seq, old.count + 1);
             assert_eq!(record.index, at.index);
             assert_eq!(record.previous, old.head);
         }

@@ -119,8 +119,11 @@ fn replay(details: &Value) -> Differences {
             let versions = ["from_version", "to_version"].map(|name| json!(text(&release[name])));
             differences.add(text(&release["plugin"]).to_owned(), versions);
         }
-        for config in items(&step["configs"]) {
-            replay_config(&mut differences, config);
+        // In the model, a plugin keeps its configurations from its removal to the undo of that.
+        if items(&step["releases"]).is_empty() {
+            for config in items(&step["configs"]) {
+                replay_config(&mut differences, config);
+            }
         }
     }
     differences

@@ -151,8 +151,6 @@ pub struct Model {
     pub changes: Vec<Change>,
     /// The id of the change whose flaw has not shown yet.
     latent_change: Option<usize>,
-    /// The releases of the left plugin that have had errors.
-    thrown_releases: Vec<Release>,
     pub is_disabled: bool,
     /// How many changes preceded the last prune. It spares only the release for `plugin undo`.
     changes_at_prune: usize,
@@ -177,7 +175,6 @@ impl Model {
             histories: BTreeMap::new(),
             changes: Vec::new(),
             latent_change: None,
-            thrown_releases: Vec::new(),
             is_disabled: false,
             changes_at_prune: 0,
             configs: Configs::new(),
@@ -312,10 +309,8 @@ impl Model {
     }
 
     fn can_undo_release(&self, plugin: Plugin) -> bool {
-        !self.may_seem_harmed(plugin)
-            && self.undo_target(plugin).is_some_and(|target| {
-                target.flaw.is_none() && Some(target) != self.installed(plugin)
-            })
+        self.undo_target(plugin)
+            .is_some_and(|target| target.flaw.is_none() && Some(target) != self.installed(plugin))
     }
 
     /// Finds a plugin whose previous release was taken back for its harm.
@@ -335,8 +330,7 @@ impl Model {
             .filter(|route| former.get(*route) != self.configs.get(*route))
             .map(|route| route.plugin());
         !self.are_former_configs_harmful
-            && edited_plugins
-                .all(|plugin| self.installed(plugin).is_some() && !self.may_seem_harmed(plugin))
+            && edited_plugins.all(|plugin| self.installed(plugin).is_some())
     }
 
     /// Whether a user would run the command now.
@@ -505,7 +499,6 @@ impl Model {
                 self.edit_config(Route::Left, |config| config.key = key);
             }
             Command::SetThrowingKey => {
-                self.mark_as_thrown();
                 self.are_former_configs_harmful = true;
             }
             Command::TriggerAndFix => self.fix_harm(),

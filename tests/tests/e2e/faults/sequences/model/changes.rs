@@ -132,7 +132,6 @@ impl Model {
     /// Takes the harmful change back: all of it, or in a conflict only the plugin that throws.
     pub(super) fn fix_harm(&mut self) {
         let id = self.latent_change.take().unwrap();
-        self.mark_as_thrown();
         let harmful = &self.changes[id - 1];
         let (state, undoes) = match self.revert(harmful, Plugin::ALL) {
             Some(state) => (state, Some(id)),
@@ -224,8 +223,7 @@ impl Model {
         let may_lack_release = change.before.releases != change.after.releases
             && (change.id <= self.changes_at_prune || later.len() + 2 > KEPT_REVISIONS);
         let has_uncertain_plugin = change.plugins().into_iter().any(|plugin| {
-            self.may_seem_harmed(plugin)
-                || self.is_partly_restored(change, plugin)
+            self.is_partly_restored(change, plugin)
                 || later.iter().any(|other| other.adds_or_removes(plugin))
         });
         may_be_partly_undone

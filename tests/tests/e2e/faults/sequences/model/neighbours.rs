@@ -64,16 +64,4 @@ impl Model {
             .map(|route| (*route, config.clone()))
             .collect()
     }
-
-    pub(super) fn mark_as_thrown(&mut self) {
-        let release = self.installed(Plugin::Left).unwrap();
-        self.thrown_releases.push(release);
-    }
-
-    /// kctl remembers the errors of a release for a minute, even if a value has caused them. So the
-    /// clock decides whether an undo of this plugin counts as a rescue.
-    pub(super) fn may_seem_harmed(&self, plugin: Plugin) -> bool {
-        self.installed(plugin)
-            .is_some_and(|release| self.thrown_releases.contains(&release))
-    }
 }

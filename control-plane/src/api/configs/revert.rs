@@ -105,8 +105,7 @@ impl Api {
             reverts: Some(number),
             is_rescue: undo.is_rescue,
             base: configs.newest().map(|revision| revision.number),
-            // A rollback would bring back what the user wants to get rid of.
-            check: TrafficCheck::Report,
+            check: choose_check(undo, index),
             ..build_update(group, undo, index, revert.request)
         }))
     }
@@ -163,6 +162,17 @@ impl Api {
             &found.plugin,
             &found.subject,
         ))
+    }
+}
+
+/// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
+fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
+    let is_last_step = index + 1 == undo.steps.len();
+    if undo.is_rescue && !is_last_step {
+        // The watch would blame this revision for the harm that a later step ends.
+        TrafficCheck::Off
+    } else {
+        TrafficCheck::Report
     }
 }
 

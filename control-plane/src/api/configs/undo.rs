@@ -162,7 +162,10 @@ fn ensure_no_return_to_harm(
     match &configs.revisions[..] {
         [.., harmful, newest] if !is_retry && has_ended_harm(configs, newest) => {
             let number = harmful.number;
-            let message = format!("revision {number} was taken back because it harmed clients");
+            let message = format!(
+                "revision {} ended harm to clients, which revision {number} would bring back",
+                newest.number
+            );
             let hint = format!(
                 "to find another change: {}; to return to it anyway: {}",
                 SuggestedCommand::new("history").group(group),

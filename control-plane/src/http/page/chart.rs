@@ -11,10 +11,11 @@ use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
+use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::frame::clip;
 use super::moment::{Moment, format_duration, millis};
-use super::operation::phase_badge;
+use super::operation::result_badge;
 use super::summary::operation_title;
 use super::{PageRequest, link};
 use crate::metrics::error_history::{ErrorSlots, SLOT_MS};
@@ -32,6 +33,7 @@ const MARGIN_MS: u64 = 120_000;
 #[template(path = "chart.html")]
 pub(super) struct Chart<'a> {
     operation: &'a OperationView,
+    result: StateBadge<'a>,
     from: Moment,
     to: Moment,
     column_duration: String,
@@ -128,6 +130,7 @@ impl<'a> Chart<'a> {
 
         Some(Self {
             operation,
+            result: result_badge(operation, &request.view.plugins),
             from: Moment::at(axis.from),
             to: Moment::at(axis.to),
             column_duration: format_duration(axis.column_ms),

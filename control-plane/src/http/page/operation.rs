@@ -13,7 +13,7 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::{NodeResult, StepKind, StepPhase};
-use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_shared::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::{operation_log, plural};
 
@@ -129,7 +129,7 @@ impl<'a> OperationCard<'a> {
         Self {
             operation,
             title: operation_title(operation),
-            phase: phase_badge(operation),
+            phase: result_badge(operation, &request.view.plugins),
             change: has_change.then(|| link::change(&operation.group, operation.change)),
             duration: format_elapsed(&operation.created_at, &operation.finished_at),
             waits: group_waits(operation),
@@ -170,6 +170,20 @@ pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
         };
     }
     StateBadge::new(&operation.phase)
+}
+
+/// Like [`phase_badge`], but an operation loses its check mark while its release throws.
+pub(super) fn result_badge<'a>(
+    operation: &'a OperationView,
+    plugins: &[PluginView],
+) -> StateBadge<'a> {
+    let is_throwing = plugins.iter().any(|plugin| {
+        plugin.throwing > 0 && plugin.group == operation.group && plugin.digest == operation.digest
+    });
+    match phase_badge(operation) {
+        badge if is_throwing && badge.tone == Tone::Good => StateBadge::new("throwing"),
+        badge => badge,
+    }
 }
 
 /// The step that runs, or that waits to begin.

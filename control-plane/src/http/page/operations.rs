@@ -2,12 +2,12 @@
 
 use askama::Template;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::OperationView;
+use kctl_shared::proto::v1::{OperationView, PluginView};
 
 use super::code::CodeLink;
 use super::frame::{Content, clip};
 use super::moment::{Moment, format_elapsed};
-use super::operation::{OperationCard, phase_badge};
+use super::operation::{OperationCard, result_badge};
 use super::paging::Paging;
 use super::request::matches_filter;
 use super::summary::operation_title;
@@ -19,6 +19,7 @@ const PAGE_SIZE: usize = 50;
 #[template(path = "operation_table.html")]
 pub(super) struct OperationTable<'a> {
     pub operations: &'a [OperationView],
+    pub plugins: &'a [PluginView],
 }
 
 #[derive(Template)]
@@ -56,7 +57,10 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         "Operations",
         &OperationsPage {
             running,
-            ended: OperationTable { operations: &ended },
+            ended: OperationTable {
+                operations: &ended,
+                plugins: &request.view.plugins,
+            },
             paging,
         },
     ))

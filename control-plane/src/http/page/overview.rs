@@ -66,7 +66,10 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
             .map(|o| OperationCard::new(o, request))
             .collect(),
         more_running: request.running_operations().skip(MAX_RUNNING).count(),
-        ended: OperationTable { operations: &ended },
+        ended: OperationTable {
+            operations: &ended,
+            plugins: &request.view.plugins,
+        },
         counts: StateCounts::new(view, view.nodes.iter(), &[]),
         matrix: Matrix::new(view, &nodes, ""),
         nodes: view.nodes.len(),

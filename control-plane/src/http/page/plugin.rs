@@ -245,6 +245,7 @@ fn last_failure(operations: &[OperationView]) -> Option<OperationTable<'_>> {
     }
     Some(OperationTable {
         operations: std::slice::from_ref(newest),
+        plugins: &[],
     })
 }
 

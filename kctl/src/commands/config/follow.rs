@@ -85,7 +85,12 @@ pub(crate) async fn wait_and_print(
         return Err(CliError::OperationFailed);
     }
 
-    let undo = find_undo(ctx, group, &own_revision, &newest).await;
+    // The last line of a change with several steps names its undo.
+    let undo = if report.is_one_step && own_revision.change != 0 {
+        None
+    } else {
+        find_undo(ctx, group, &own_revision, &newest).await
+    };
     ctx.printer.print_report(&inline_json(&report), &name, || {
         describe_result(revision, &own_revision, &newest, undo)
     })?;

@@ -1,5 +1,7 @@
 //! Undoing changes of several steps or plugins.
 
+use std::fs;
+
 use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::str_field;
 use kctl_tests::output::assert_contains;
@@ -93,4 +95,34 @@ fn several_removed_plugins_return_in_one_change() {
     assert_loaded(cluster, "aa", Some("1.0.0"));
     assert_loaded(cluster, "bb", Some("1.0.0"));
     assert_eq!(run(cluster, "history -o name").ok(), "3\n2\n1\n");
+}
+
+#[test]
+fn a_release_that_rejects_the_former_values_goes_before_they_return() {
+    let cluster = &Cluster::start(1, 1);
+    commit(
+        cluster,
+        &[("gate", "1.0.0", "")],
+        json!([{"name": "gate", "config": {"header": "x-old"}}]),
+    );
+    run(cluster, "apply -f kong.json -y").ok();
+    commit(
+        cluster,
+        &[("gate", "2.0.0", "")],
+        json!([{"name": "gate", "config": {"header": "x-new", "realm": "shop"}}]),
+    );
+    let schema = r#"return { name = "gate", fields = { { config = { type = "record", fields = {
+        { header = { type = "string" } }, { realm = { type = "string", required = true } } } } } } }"#;
+    fs::write(
+        cluster
+            .temp()
+            .join("gate-2.0.0/kong/plugins/gate/schema.lua"),
+        schema,
+    )
+    .unwrap();
+    run(cluster, "apply -f kong.json -y --force-config").ok();
+
+    run(cluster, "undo 2").ok();
+    assert_loaded(cluster, "gate", Some("1.0.0"));
+    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-old");
 }

@@ -116,7 +116,8 @@ fn replay(details: &Value) -> Differences {
         .filter(|step| step["state"] == "succeeded")
     {
         for release in items(&step["releases"]) {
-            let versions = ["from_version", "to_version"].map(|name| json!(text(&release[name])));
+            let versions = ["from_version", "to_version"]
+                .map(|name| json!(drop_options(text(&release[name]))));
             differences.add(text(&release["plugin"]).to_owned(), versions);
         }
         // In the model, a plugin keeps its configurations from its removal to the undo of that.
@@ -142,6 +143,11 @@ fn replay_config(differences: &mut Differences, config: &Value) {
         }
     }
     differences.add(subject, [json!(existed), json!(exists)]);
+}
+
+/// An option such as `--priority` adds a suffix to the version, which the model lacks.
+fn drop_options(version: &str) -> &str {
+    version.split('+').next().unwrap_or_default()
 }
 
 fn drop_default(value: &Value) -> Value {

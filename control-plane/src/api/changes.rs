@@ -238,7 +238,8 @@ fn ensure_undo_has_work(plan: &ChangePlan, steps: &[v1::ChangeStepDetails]) -> R
         .all(|step| step.kind == ChangeStepKind::Revert);
     match plan.change.undoes {
         Some(undone) if only_reverts && steps.iter().all(|step| step.configs.is_empty()) => {
-            let message = format!("the configurations are as before change {undone} already");
+            let message =
+                format!("no configuration in Kong has values of change {undone} to take back");
             Err(Fault::new(Code::NOTHING_TO_UNDO, message)
                 .hint(SuggestedCommand::new("history").group(&plan.group)))
         }

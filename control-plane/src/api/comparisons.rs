@@ -25,12 +25,14 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_inventory::AgentRequest;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question};
+use kctl_rollout::fleet::Liveness;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::is_declarative_file_error;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::runtime::Poller;
 use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
 
@@ -39,6 +41,7 @@ use crate::access::ensure_group_allowed;
 
 /// The leader waits so much longer than the agent's own time limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Most nodes that are asked, one after the other, until one answers.
 const MAX_NODES_ASKED: usize = 2;
 /// Nodes that check their own declarative files at the same time.
@@ -179,8 +182,9 @@ impl Api {
             let Some(node) = unasked_nodes.next() else {
                 break;
             };
+            let has_substitute = unasked_nodes.len() > 0;
             match self
-                .ask_node(node, bytes.clone(), question.time_limit())
+                .ask_node(node, bytes.clone(), question.time_limit(), has_substitute)
                 .await
             {
                 Ok(mut answer) => {
@@ -220,10 +224,11 @@ impl Api {
             ..question.clone()
         };
         let question = &Bytes::from(question.to_json().map_err(internal)?);
+        let is_dispensable = true;
         let mut answers = tokio_stream::iter(nodes)
             .map(|node| async move {
                 (
-                    self.ask_node(node.clone(), question.clone(), time_limit)
+                    self.ask_node(node.clone(), question.clone(), time_limit, is_dispensable)
                         .await,
                     node,
                 )
@@ -247,11 +252,14 @@ impl Api {
         Ok(())
     }
 
+    /// The wait for a dispensable node ends once its agent is silent. A machine that has died keeps
+    /// its connection open, and would delay an undo by the whole `time_limit`.
     async fn ask_node(
         &self,
         node: NodeId,
         question: Bytes,
         time_limit: Duration,
+        is_dispensable: bool,
     ) -> Result<Answer, Fault> {
         let (answer, receiver) = oneshot::channel();
         let id = self.comparisons.register(PendingComparison {
@@ -261,8 +269,19 @@ impl Api {
         });
         self.ask_agent(&node, AgentRequest::Configs { question: id })?;
 
-        let Ok(Ok(answer)) = tokio::time::timeout(time_limit + TRANSFER_TIME, receiver).await
-        else {
+        let is_silent = || {
+            self.inventory
+                .with_fleet(|fleet| fleet.liveness(&node, Timestamp::now()) != Liveness::Live)
+        };
+        let give_up = Poller::every(LIVENESS_INTERVAL)
+            .for_at_most(time_limit + TRANSFER_TIME)
+            .until(|| is_dispensable && is_silent());
+        let answer = tokio::select! {
+            biased;
+            answer = receiver => answer.ok(),
+            _ = give_up => None,
+        };
+        let Some(answer) = answer else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kctl_core::state::changes::effects::{self, Effect};
 use kctl_core::state::changes::{self, Change, ChangeStep, progress};
 use kctl_core::state::model::Group;
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
 use kctl_shared::attention::join_names;
 use kctl_shared::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
 use kctl_shared::fault::Fault;
@@ -97,6 +97,14 @@ impl ViewSources<'_> {
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
         let failure = change.failure.clone().or(failure);
         let is_running = progress::is_running(self.state, group, change);
+        let mut operations = change
+            .steps
+            .iter()
+            .flat_map(|step| progress::operations_of(self.state, step));
+        let outcome = match decide_outcome(is_running, failure.as_ref(), &effects) {
+            ChangeOutcome::Failed if operations.any(is_enabled_again) => ChangeOutcome::Undone,
+            outcome => outcome,
+        };
         let undone_by: BTreeSet<_> = effects
             .iter()
             .filter_map(|effect| effect.undone_by)
@@ -109,7 +117,7 @@ impl ViewSources<'_> {
             author: change.author.clone(),
             reason: change.reason.clone(),
             created_at: Some(change.at.to_proto()),
-            outcome: decide_outcome(is_running, failure.as_ref(), &effects).into(),
+            outcome: outcome.into(),
             hint: failure
                 .as_ref()
                 .map(|failure| failure.hint.clone())
@@ -278,12 +286,28 @@ fn describe_operation(operation: &Operation) -> String {
     let line = match operation.kind {
         OperationKind::Install => format!("{plugin} {version} installed"),
         OperationKind::Upgrade => format!("{plugin} {previous_version} → {version}"),
-        OperationKind::Remove => format!("{plugin} {version} removed"),
+        OperationKind::Remove => format!("{plugin} {version} {}", name_goal_of_removal(operation)),
     };
     match operation.entities.len() {
         0 => line,
         count => format!("{line}, with {}", plural::count(count, "configuration")),
     }
+}
+
+fn name_goal_of_removal(operation: &Operation) -> &'static str {
+    match operation.policy.stop_after {
+        _ if operation.is_past_point_of_no_return() => "removed",
+        Some(StepKind::Detach) => "detached",
+        Some(StepKind::Disable) => "disabled",
+        _ => "removed",
+    }
+}
+
+/// Whether a person has ended a `plugin disable`. That aborts its removal, but is no failure.
+fn is_enabled_again(operation: &Operation) -> bool {
+    operation.policy.stop_after.is_some()
+        && operation.phase == Phase::Compensated
+        && !operation.is_aborted_for_harm()
 }
 
 fn release_view(operation: &Operation) -> v1::ReleaseChangeView {

@@ -279,11 +279,11 @@ impl<'a> Planner<'a> {
         let view = self.sources.change(self.name, number).unwrap_or_default();
         let message = match (view.undone_by.last(), view.error) {
             (Some(undo), _) => format!("change {undo} has undone change {number} already"),
-            (None, Some(error)) => format!(
+            (None, Some(error)) if error.code != Code::ABORTED => format!(
                 "change {number} failed with {}, and nothing of it is in effect",
                 error.code
             ),
-            (None, None) => format!("nothing of change {number} is in effect"),
+            (None, _) => format!("nothing of change {number} is in effect"),
         };
         let history = SuggestedCommand::new("history").group(self.name);
         Fault::new(Code::NOTHING_TO_UNDO, message)

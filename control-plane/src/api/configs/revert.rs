@@ -18,7 +18,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::ConfigUpdate;
-use super::step::build_update;
+use super::step::{build_update, ensure_no_problem};
 use crate::api::Api;
 
 impl Api {
@@ -49,14 +49,12 @@ impl Api {
             return Ok(edits.into_iter().map(invert).collect());
         }
 
-        let accepted = self
-            .try_apply(ConfigUpdate {
-                dry_run: true,
-                base: None,
-                ..update
-            })
-            .await?;
-        let comparison = accepted.comparison.unwrap_or_default();
+        let mut update = ConfigUpdate {
+            dry_run: true,
+            base: None,
+            ..update
+        };
+        let comparison = self.apply_without_orphans(&mut update).await?;
         let Some(problem) = comparison.problems.first() else {
             return Ok(comparison.changes);
         };
@@ -65,8 +63,12 @@ impl Api {
             .arg("--plugin")
             .arg("NAME")
             .group(group);
-        Err(Fault::new(Code::parse(&problem.code), &problem.message)
-            .hint(format!("to undo only another plugin: {undo}")))
+        let release = SuggestedCommand::new("plugin undo")
+            .arg("NAME")
+            .all_nodes()
+            .group(group);
+        let hint = format!("to undo only another plugin: {undo}; only a release: {release}");
+        Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
 
     pub(in crate::api) async fn write_revert(
@@ -74,10 +76,41 @@ impl Api {
         group: &GroupName,
         undo: &Change,
     ) -> Result<(), Fault> {
-        match self.build_revert(group, undo, undo.started).await? {
-            Some(update) => self.apply_step(update).await,
-            None => Ok(()),
+        let Some(mut update) = self.build_revert(group, undo, undo.started).await? else {
+            return Ok(());
+        };
+        let comparison = self.apply_without_orphans(&mut update).await?;
+        ensure_no_problem(&comparison, &update.request.entries)
+    }
+
+    /// Leaves out the configurations whose route, service or consumer was deleted. No request can
+    /// meet them, so they must not keep the rest from returning.
+    async fn apply_without_orphans(
+        &self,
+        update: &mut ConfigUpdate,
+    ) -> Result<v1::ConfigComparison, Fault> {
+        let comparison = self
+            .try_apply(update.clone())
+            .await?
+            .comparison
+            .unwrap_or_default();
+        let entries = &mut update.request.entries;
+        let orphan_ids: BTreeSet<_> = comparison
+            .problems
+            .iter()
+            .filter(|problem| problem.code == Code::CONFIG_REFERENCE_UNKNOWN)
+            .filter_map(|problem| entries.get(problem.index? as usize))
+            .map(|entry| entry.id.clone())
+            .collect();
+        if orphan_ids.is_empty() {
+            return Ok(comparison);
         }
+        entries.retain(|entry| !orphan_ids.contains(&entry.id));
+        Ok(self
+            .try_apply(update.clone())
+            .await?
+            .comparison
+            .unwrap_or_default())
     }
 
     async fn build_revert(

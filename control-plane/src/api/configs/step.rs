@@ -31,9 +31,14 @@ pub(in crate::api) fn validate_config_step(step: &v1::ConfigStepRequest) -> Resu
 }
 
 fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::Request, Fault> {
-    step.configs
-        .as_ref()
-        .map_or(Ok(exchange::Request::default()), parse_change)
+    let configs = step.configs.as_ref().ok_or_else(|| {
+        Fault::new(
+            Code::INVALID_REQUEST,
+            "a step of configurations has no `configs`",
+        )
+        .hint("leave the step out")
+    })?;
+    parse_change(configs)
 }
 
 /// The update that makes the revision of step `index`.
@@ -106,17 +111,11 @@ impl Api {
             accepts_denials: accepts_denials(&step.accept)?,
             ..build_update(group, change, change.started, request)
         };
-        self.apply_step(update).await
-    }
-
-    /// Applies the update, and fails if Kong would reject it.
-    pub(super) async fn apply_step(&self, update: ConfigUpdate) -> Result<(), Fault> {
-        let entries = update.request.entries.clone();
-        let comparison = self.try_apply(update).await?.comparison.unwrap_or_default();
-        match comparison.problems.first() {
-            Some(problem) => Err(describe_problem(problem, &entries)),
-            None => Ok(()),
-        }
+        let accepted = self.try_apply(update.clone()).await?;
+        ensure_no_problem(
+            &accepted.comparison.unwrap_or_default(),
+            &update.request.entries,
+        )
     }
 }
 
@@ -166,14 +165,20 @@ fn outdated(subject: &str) -> Fault {
 }
 
 /// This error goes into the log. Kong's own message may quote a value, so it is left out.
-fn describe_problem(problem: &v1::ConfigProblem, entries: &[Entry]) -> Fault {
+pub(super) fn ensure_no_problem(
+    comparison: &v1::ConfigComparison,
+    entries: &[Entry],
+) -> Result<(), Fault> {
+    let Some(problem) = comparison.problems.first() else {
+        return Ok(());
+    };
     let entry = problem.index.and_then(|index| entries.get(index as usize));
     let subject = entry.map_or("a configuration".to_owned(), |entry| {
         entry.scope.subject(&entry.name)
     });
-    Fault::new(
+    Err(Fault::new(
         Code::parse(&problem.code),
         format!("{subject} cannot be written"),
     )
-    .hint("to see why, repeat the command with --dry-run")
+    .hint("to see why, repeat the command with --dry-run"))
 }

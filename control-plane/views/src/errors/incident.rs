@@ -73,7 +73,14 @@ impl<'a> ViewSources<'a> {
             .filter_map(|series| NodeTraffic::of(self.fleet, series.node))
             .map(|traffic| traffic.history.last(COMPARED_MS))
             .sum();
-        let explains_most = counts.lua_errors >= counts.server_errors.div_ceil(2);
+        // A new agent, as with `--local`, reads the past from the logs. Its timeline may then have
+        // the 5xx without the uncaught errors, so the total of a first series counts too.
+        let total: u64 = errors
+            .iter()
+            .filter(|series| series.error.earlier.is_none())
+            .map(|series| series.error.count)
+            .sum();
+        let explains_most = counts.lua_errors.max(total) >= counts.server_errors.div_ceil(2);
         (error.is_exit || explains_most).then_some(error.plugin.as_str())
     }
 

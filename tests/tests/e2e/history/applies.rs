@@ -1,11 +1,14 @@
 //! Undoing changes of several steps or plugins.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
-use kctl_tests::cluster::Cluster;
-use kctl_tests::kong_nodes::str_field;
+use kctl_tests::cluster::{Cluster, request};
+use kctl_tests::kong_nodes::{create_entity, str_field};
 use kctl_tests::output::assert_contains;
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{exit_code, until};
+use reqwest::Method;
 use serde_json::json;
 
 use super::{assert_loaded, commit, config_in_kong, run, run_json};
@@ -125,4 +128,29 @@ fn a_release_that_rejects_the_former_values_goes_before_they_return() {
     run(cluster, "undo 2").ok();
     assert_loaded(cluster, "gate", Some("1.0.0"));
     assert_eq!(config_in_kong(cluster, "gate")["header"], "x-old");
+}
+
+#[test]
+fn neither_a_deleted_route_nor_a_dead_machine_blocks_an_undo() {
+    let cluster = &Cluster::start(1, 2);
+    create_entity(cluster, "/routes", json!({"name": "r", "paths": ["/r"]}));
+    for (version, header) in [("1.0.0", "x-old"), ("2.0.0", "x-new")] {
+        let configs = json!([{"name": "gate", "route": "r", "config": {"header": header}}]);
+        commit(cluster, &[("gate", version, "")], configs);
+        run(cluster, "apply -f kong.json -y").ok();
+    }
+    let node = cluster.node("kong-1");
+    let route = format!("{}/routes/r", node.admin);
+    assert_eq!(request(Method::DELETE, &route, None).unwrap().0, 204);
+
+    freeze(&node.agent_pid);
+    let start = Instant::now();
+    let plan = run(cluster, "undo 2 --dry-run");
+    signal(&node.agent_pid, "CONT");
+    // The leader gives an agent that still reports a minute to answer.
+    assert!(start.elapsed() < Duration::from_secs(60), "{plan:?}");
+    assert_contains(&plan.ok(), "gate 2.0.0 → 1.0.0");
+
+    run(cluster, "undo 2").ok();
+    assert_loaded(cluster, "gate", Some("1.0.0"));
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::{Change, ChangeStep};
 use kctl_core::state::changes::effects::{Effect, Part, history_of};
+use kctl_core::state::changes::{Change, ChangeStep};
 use kctl_core::state::model::Plugin;
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
@@ -126,13 +126,16 @@ impl<'a> Planner<'a> {
         }
         if let Some(later) = self.find_later_configuration(operation) {
             let subject = format!("configurations of {plugin}");
-            return Err(conflict(
+            let mut fault = conflict(
                 self.name,
                 self.undone,
                 Some(later),
                 plugin.as_str(),
                 &subject,
-            ));
+            );
+            let removal = hybrid::removal_hint(&self.sources, self.name, plugin);
+            fault.hint += &format!("; to remove it with all its configurations: {removal}");
+            return Err(fault);
         }
         Ok(v1::RemoveRequest {
             plugin: plugin.to_string(),

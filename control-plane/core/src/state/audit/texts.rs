@@ -126,6 +126,8 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             step,
             failure,
         } => {
+            // The history counts steps from 1.
+            let step = step + 1;
             let detail = match failure {
                 None => format!("change {change}: step {step} has started"),
                 Some(failure) => format!("change {change} stops at step {step}: {}", failure.code),

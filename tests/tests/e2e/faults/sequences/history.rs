@@ -58,6 +58,7 @@ fn assert_outcome(model: &Model, change: &Change, view: &Value) {
     let is_newest = change.id == model.changes.len();
     let outcomes: &[&str] = match change.kind {
         _ if is_newest && model.is_disabled => &["running"],
+        Kind::RolledBack if view["kind"] == "remove" => &["failed", "undone"],
         Kind::RolledBack => &["failed"],
         _ if is_newest => &["succeeded"],
         _ => &["succeeded", "undone"],

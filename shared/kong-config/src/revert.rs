@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange};
 use serde_json::{Map, Value};
 
 use crate::compare::{Action, FieldChange, diff};
 use crate::exchange::{ConfigSet, Request};
+use crate::review::overlap;
 use crate::secret::{Secrets, child_path};
 use crate::{Entry, Scope};
 
@@ -89,6 +91,17 @@ impl Edit<'_> {
         }
     }
 
+    /// Whether this is an update whose entries differ in all the `written` fields. They do not if
+    /// they use a former name of a field.
+    fn shows_all(&self, written: &[ConfigFieldChange]) -> bool {
+        let own = self.list_fields();
+        self.action() == Action::Update
+            && !written.is_empty()
+            && written
+                .iter()
+                .all(|field| own.iter().any(|own| overlap(&own.path, &field.path)))
+    }
+
     /// The fields that differ. A set has no schemas, so every value counts as secret.
     pub fn list_fields(&self) -> Vec<FieldChange> {
         diff(
@@ -100,12 +113,18 @@ impl Edit<'_> {
 }
 
 /// Builds the request that takes back what the revision from `before` to `after` did to `plugins`.
+/// `written` is what that revision has changed in Kong.
 pub fn plan(
     before: &ConfigSet,
     after: &ConfigSet,
     current: &ConfigSet,
     plugins: &BTreeSet<String>,
+    written: &[ConfigChange],
 ) -> Revert {
+    let written: BTreeMap<_, _> = written
+        .iter()
+        .map(|change| (change.id.as_str(), change.fields.as_slice()))
+        .collect();
     let by_id = index_by_id(current);
     let by_scope: BTreeMap<(&String, &Scope), &Entry> = current
         .entries
@@ -125,7 +144,11 @@ pub fn plan(
         let successor = by_scope
             .get(&(&edit.entry.name, &edit.entry.scope))
             .filter(|entry| !edited_ids.contains(&entry.id.as_deref()));
-        revert.add(edit, by_id.get(edit.id).or(successor).copied());
+        revert.add(
+            edit,
+            by_id.get(edit.id).or(successor).copied(),
+            written.get(edit.id).copied().unwrap_or_default(),
+        );
         if edit.changes_scope()
             && let Some(former) = before.parents.get(edit.id)
         {
@@ -137,10 +160,13 @@ pub fn plan(
 }
 
 impl Revert {
-    fn add(&mut self, edit: &Edit<'_>, current: Option<&Entry>) {
+    fn add(&mut self, edit: &Edit<'_>, current: Option<&Entry>, written: &[ConfigFieldChange]) {
         let before = settings_of(edit.before);
-        let after = settings_of(edit.after);
+        let mut after = settings_of(edit.after);
         let now = settings_of(current);
+        if now != after && edit.shows_all(written) {
+            keep_only_written(&[], &before, &mut after, written);
+        }
         let must_move_back = edit.changes_scope() && current.is_some();
         if (now == before || before == after) && !must_move_back {
             return;
@@ -176,6 +202,35 @@ impl Revert {
                 },
                 field,
             });
+        }
+    }
+}
+
+/// Takes out of `after` the differences from `before` that Kong did not see. `config set` makes
+/// those: it drops the defaults that a file has spelt out.
+fn keep_only_written(
+    path: &[String],
+    before: &Value,
+    after: &mut Value,
+    written: &[ConfigFieldChange],
+) {
+    let Value::Object(fields) = after else {
+        return;
+    };
+    let former_names = before.as_object().into_iter().flat_map(Map::keys);
+    let names: BTreeSet<_> = former_names.chain(fields.keys()).cloned().collect();
+    for name in names {
+        let path = child_path(path, &name);
+        let dotted = path.join(".");
+        let is_written = written.iter().any(|field| overlap(&field.path, &dotted));
+        if is_written {
+            if let Some(value) = fields.get_mut(&name) {
+                keep_only_written(&path, &before[&name], value, written);
+            }
+        } else if let Some(former) = before.get(&name) {
+            fields.insert(name, former.clone());
+        } else {
+            fields.remove(&name);
         }
     }
 }

@@ -57,9 +57,12 @@ fn follows_from_release(
     unplanned
         .iter()
         .filter(|changed| changed.plugin == plugin)
-        .any(|changed| {
-            is_within(&field.path, &changed.path) || is_within(&changed.path, &field.path)
-        })
+        .any(|changed| overlap(&field.path, &changed.path))
+}
+
+/// Whether one of two fields is a part of the other, or the same.
+pub(crate) fn overlap(a: &str, b: &str) -> bool {
+    is_within(a, b) || is_within(b, a)
 }
 
 /// Whether `path` is the field `outer`, or a part of it.

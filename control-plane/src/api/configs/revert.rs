@@ -130,7 +130,8 @@ impl Api {
                 .hint(SuggestedCommand::new("config history").group(group)));
         };
         let current = self.load_current_set(group, configs.newest()).await?;
-        let revert = revert::plan(&before, &after, &current, &step.plugins);
+        let written = self.load_edits(group, number).await?;
+        let revert = revert::plan(&before, &after, &current, &step.plugins, &written);
         self.ensure_no_conflict(group, number, undo, &revert.conflicts)
             .await?;
 

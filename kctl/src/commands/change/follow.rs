@@ -3,7 +3,7 @@
 //! [`steps`] waits until a step has started. Its operations or its revision then show their own
 //! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
 
-pub mod limits;
+pub mod interrupt;
 pub mod outcome;
 pub mod steps;
 
@@ -15,7 +15,7 @@ use crate::commands::config::RevisionResult;
 use crate::commands::plugin::change::warn_of_node_conditions;
 use crate::fail::Outcome;
 use crate::progress::{self, verdict};
-use limits::{TimeLimit, until_ctrl_c};
+use interrupt::until_ctrl_c;
 use steps::{wait_for_end, wait_for_step};
 
 /// A change, and the results of its steps.
@@ -39,29 +39,27 @@ pub(crate) async fn follow(
         change: change.clone(),
         ..Followed::default()
     };
-    let limit = TimeLimit::start(flow);
-    let result = until_ctrl_c(ctx, follow_steps(ctx, &mut followed, &limit)).await;
+    let result = until_ctrl_c(ctx, follow_steps(ctx, &mut followed, flow)).await;
     if result.is_err() {
         outcome::print_remainder(ctx, &followed.change);
     }
     result.map(|()| followed)
 }
 
-async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, limit: &TimeLimit) -> Outcome {
+async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &FlowArgs) -> Outcome {
     for index in 0..followed.change.steps.len() {
-        let Some(step) = wait_for_step(ctx, &mut followed.change, index, limit).await? else {
+        let Some(step) = wait_for_step(ctx, &mut followed.change, index, flow).await? else {
             break;
         };
-        let flow = limit.remaining_flow();
         if let Some(revision) = step.revision {
-            let result = RevisionResult::wait(ctx, &followed.change.group, revision, &flow).await?;
+            let result = RevisionResult::wait(ctx, &followed.change.group, revision, flow).await?;
             followed.revisions.push(result);
         }
         followed
             .operations
-            .extend(follow_operations(ctx, &step.operations, &flow).await?);
+            .extend(follow_operations(ctx, &step.operations, flow).await?);
     }
-    wait_for_end(ctx, &mut followed.change, limit).await
+    wait_for_end(ctx, &mut followed.change, flow).await
 }
 
 /// Shows the warnings and the progress of one step's operations, and returns them once they are done.

@@ -32,7 +32,7 @@ use super::report::DiffOutput;
 use super::saved_plan::{self, SavedPlan};
 use crate::cli::{ApplyArgs, FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::limits::until_ctrl_c;
+use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::plugin::change::{choose_request_id, group_name};
 use crate::commands::plugin::source::NewLock;
 use crate::fail::{CliError, Outcome};

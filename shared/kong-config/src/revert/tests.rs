@@ -43,7 +43,13 @@ fn revise(former: &ConfigSet, entries: Vec<Entry>) -> ConfigSet {
 }
 
 fn plan_for_p(before: &ConfigSet, after: &ConfigSet, current: &ConfigSet) -> Revert {
-    plan(before, after, current, &BTreeSet::from(["p".to_owned()]))
+    plan(
+        before,
+        after,
+        current,
+        &BTreeSet::from(["p".to_owned()]),
+        &[],
+    )
 }
 
 /// Reverts the second of three revisions. Returns the plan, and the resulting entries by id.

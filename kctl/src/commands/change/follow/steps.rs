@@ -8,8 +8,7 @@ use kctl_shared::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, Operati
 use kctl_shared::runtime::Poller;
 use tokio::time::Instant;
 
-use super::limits::TimeLimit;
-use crate::cli::ProgressStyle;
+use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::{ChangeApi, Client};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -46,9 +45,9 @@ pub(crate) async fn wait_for_step(
     ctx: &CommandContext,
     change: &mut ChangeView,
     index: usize,
-    limit: &TimeLimit,
+    flow: &FlowArgs,
 ) -> Outcome<Option<StartedStep>> {
-    poll_while(ctx, change, limit, |change| is_pending(change, index)).await?;
+    poll_while(ctx, change, flow, |change| is_pending(change, index)).await?;
     let step = change.steps.get(index);
     let Some(step) = step.filter(|step| step.state != ChangeStepState::Skipped) else {
         return Ok(None);
@@ -76,18 +75,17 @@ fn is_pending(change: &ChangeView, index: usize) -> bool {
 pub(crate) async fn wait_for_end(
     ctx: &CommandContext,
     change: &mut ChangeView,
-    limit: &TimeLimit,
+    flow: &FlowArgs,
 ) -> Outcome {
-    poll_while(ctx, change, limit, ChangeView::is_running).await
+    poll_while(ctx, change, flow, ChangeView::is_running).await
 }
 
 async fn poll_while(
     ctx: &CommandContext,
     change: &mut ChangeView,
-    limit: &TimeLimit,
+    flow: &FlowArgs,
     must_wait: impl Fn(&ChangeView) -> bool,
 ) -> Outcome {
-    let flow = limit.remaining_flow();
     let poller = Poller::every(POLL_INTERVAL).for_at_most(flow.timeout);
     let start = Instant::now();
     let mut may_print = matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);

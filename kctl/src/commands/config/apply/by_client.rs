@@ -12,7 +12,7 @@ use super::steps::{ConfigStep, Step};
 use crate::cli::{ApplyArgs, FlowArgs};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::limits::{TimeLimit, until_ctrl_c};
+use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::config::change::compare;
 use crate::commands::config::files::Files;
 use crate::commands::config::plan::list_deleted_ids;
@@ -32,10 +32,9 @@ pub(super) struct Runner<'a> {
 impl Runner<'_> {
     pub async fn run(&self, results: &mut Results<'_>, steps: &[Step<'_>]) -> Outcome {
         let ctx = results.ctx;
-        let limit = TimeLimit::start(&self.args.flow);
         for (index, step) in steps.iter().enumerate() {
             let later_steps = &steps[index + 1..];
-            let mut flow = limit.remaining_flow();
+            let mut flow = self.args.flow.clone();
             // Each step must wait for the former.
             flow.detach &= later_steps.is_empty();
             let work = Box::pin(self.run_step(results, step, flow));

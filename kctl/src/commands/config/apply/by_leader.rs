@@ -11,7 +11,6 @@ use super::results::{Layout, Results};
 use crate::cli::FlowArgs;
 use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::limits::TimeLimit;
 use crate::commands::change::follow::outcome::{ensure_whole, find_rejection};
 use crate::commands::change::follow::steps::{StartedStep, wait_for_end, wait_for_step};
 use crate::commands::config::change::compare;
@@ -62,7 +61,7 @@ pub(super) async fn start(
 /// Follows the change of `results`. With `--detach`, prints only its id.
 pub(super) async fn follow(results: &mut Results<'_>, files: &Files, flow: &FlowArgs) -> Outcome {
     if !flow.detach {
-        return follow_from(results, 0, files, &TimeLimit::start(flow)).await;
+        return follow_from(results, 0, files, flow).await;
     }
     match &results.change {
         Some(change) if results.layout == Layout::EachStep => {
@@ -80,26 +79,25 @@ pub(super) async fn follow_from(
     results: &mut Results<'_>,
     first_step: usize,
     files: &Files,
-    limit: &TimeLimit,
+    flow: &FlowArgs,
 ) -> Outcome {
     let ctx = results.ctx;
     let mut change = results.change.clone().unwrap_or_default();
     for index in first_step..change.steps.len() {
-        let Some(step) = wait_for_step(ctx, &mut change, index, limit).await? else {
+        let Some(step) = wait_for_step(ctx, &mut change, index, flow).await? else {
             break;
         };
         results.change = Some(change.clone());
-        let flow = limit.remaining_flow();
         let outcome = if change.steps[index].kind == ChangeStepKind::Configure {
             results
-                .follow_configs(report_configs(step, files), &flow)
+                .follow_configs(report_configs(step, files), flow)
                 .await
         } else {
-            results.follow_operations(step.operations, &flow).await
+            results.follow_operations(step.operations, flow).await
         };
         leave_failure_to_change(outcome)?;
     }
-    wait_for_end(ctx, &mut change, limit).await?;
+    wait_for_end(ctx, &mut change, flow).await?;
     results.change = Some(change.clone());
     match find_rejection(&change) {
         Some(fault) => explain_rejection(results, &change, fault, files).await,

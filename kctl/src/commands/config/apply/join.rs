@@ -7,7 +7,7 @@ use super::by_leader;
 use super::configs::has_only_plugins;
 use super::results::Results;
 use crate::cli::FlowArgs;
-use crate::commands::change::follow::limits::until_ctrl_c;
+use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::config::change::compare;
 use crate::commands::config::files::Files;
 use crate::commands::config::plugin_diff::{Install, Removal};

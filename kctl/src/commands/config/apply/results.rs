@@ -15,7 +15,7 @@ use crate::cli::{FlowArgs, TargetArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::follow_operations;
-use crate::commands::change::follow::limits::until_ctrl_c;
+use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::change::follow::outcome::print_remainder;
 use crate::commands::change::follow::steps::fetch_change;
 use crate::commands::change::masking::mask_change;

@@ -10,7 +10,7 @@ use super::results::{Layout, Results};
 use super::{by_leader, intent, save_lock, steps};
 use crate::cli::{FilesArgs, FlowArgs, InstallArgs};
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::limits::{TimeLimit, until_ctrl_c};
+use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::change::follow::steps::wait_for_step;
 use crate::commands::config::files::Files;
 use crate::commands::config::plan::{self, releases::Timing};
@@ -95,10 +95,10 @@ async fn follow(
     files: &Files,
 ) -> Outcome {
     let ctx = results.ctx;
-    let limit = TimeLimit::start(&options.flow);
+    let flow = &options.flow;
     // Even `--detach` waits for this step to start, because it prints the ids of the operations.
     let change = results.change.get_or_insert_default();
-    if let Some(step) = wait_for_step(ctx, change, INSTALL_STEP, &limit).await? {
+    if let Some(step) = wait_for_step(ctx, change, INSTALL_STEP, flow).await? {
         let accepted = Accepted::of_step(plugins, &step.operations);
         by_leader::leave_failure_to_change(install::follow(ctx, accepted, plugins, options).await)?;
         if options.flow.detach {
@@ -107,7 +107,7 @@ async fn follow(
             return Ok(());
         }
     }
-    by_leader::follow_from(results, INSTALL_STEP + 1, files, &limit).await
+    by_leader::follow_from(results, INSTALL_STEP + 1, files, flow).await
 }
 
 async fn run_in_turn(

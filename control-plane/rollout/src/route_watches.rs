@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck};
+use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::routes::{RouteScope, RouteSelector};
 
@@ -223,14 +223,13 @@ pub fn collect_scopes(all: impl IntoIterator<Item = RouteScope>) -> BTreeSet<Rou
     scopes
 }
 
-/// Decodes the stored form in [`Operation::entities`], such as `route+consumer route=R,consumer=C`.
+/// The routes that a place in [`Operation::entities`] covers.
 fn decode_scope(place: &str) -> RouteScope {
-    let (_, targets) = place.split_once(' ').unwrap_or_default();
     let mut scope = RouteScope::default();
-    for target in targets.split_terminator(',') {
-        match target.split_once('=') {
-            Some(("route", route)) => scope.route = Some(route.to_owned()),
-            Some(("service", service)) => scope.service = Some(service.to_owned()),
+    for (kind, id) in decode_place(place) {
+        match kind {
+            "route" => scope.route = Some(id.to_owned()),
+            "service" => scope.service = Some(id.to_owned()),
             // Another target, such as a consumer, selects only some requests of the routes.
             _ => scope.is_partial = true,
         }

@@ -21,6 +21,7 @@
 //! | `effective` | Which configuration does Kong use for a request? |
 //! | `secret` | Which values are secret? |
 //! | `exchange` | What does an agent answer when the control plane asks it to compare? |
+//! | `prune` | Which deletions does a prune of some plugins make? |
 //! | `review` | Has a person seen all changes that are due? |
 //! | `revert` | What did a revision edit, and which request takes only that back? |
 //! | `export` | How would a user describe what Kong has? |
@@ -46,6 +47,7 @@ mod packed;
 pub mod problem;
 #[cfg(test)]
 mod property_tests;
+pub mod prune;
 pub mod revert;
 pub mod review;
 pub mod schema;

@@ -5,6 +5,7 @@
 //! that another change has asked.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -18,7 +19,6 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::runtime::Poller;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::access::{Caller, Privilege};
@@ -35,11 +35,15 @@ type ChangeKey = (GroupName, u32);
 
 /// Why the leader's last attempt to start the next step of a change has failed. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct StepObstacles(watch::Sender<BTreeMap<ChangeKey, Fault>>);
+pub struct StepObstacles(Arc<Mutex<BTreeMap<ChangeKey, Fault>>>);
 
 impl StepObstacles {
     pub(super) fn find(&self, group: &GroupName, change: u32) -> Option<Fault> {
-        self.0.borrow().get(&(group.clone(), change)).cloned()
+        self.lock().get(&(group.clone(), change)).cloned()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ChangeKey, Fault>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -55,7 +59,7 @@ impl Api {
             tokio::select! {
                 biased;
                 () = self.consensus.wait_until_deposed() => {
-                    self.step_obstacles.0.send_modify(BTreeMap::clear);
+                    self.step_obstacles.lock().clear();
                 }
                 () = self.advance_due_changes() => return,
             }
@@ -88,14 +92,13 @@ impl Api {
     async fn advance_change(&self, key: &ChangeKey) {
         let (group, change) = key;
         self.wait_for_reports(group).await;
-        let StepObstacles(obstacles) = &self.step_obstacles;
         let start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
-            obstacles.send_modify(|all| drop(all.insert(key.clone(), fault)));
+            self.step_obstacles.lock().insert(key.clone(), fault);
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        obstacles.send_modify(|all| drop(all.remove(key)));
+        self.step_obstacles.lock().remove(key);
     }
 
     /// Without the reports, admission would leave out checks such as the rehearsal.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits, is_outdated};
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::ConfigSet;
@@ -195,11 +195,14 @@ impl Api {
     }
 }
 
-/// Words the stored form in [`Operation::entities`], such as `route+consumer route=R,consumer=C`.
 fn describe_place(place: &str) -> String {
-    match place.trim().split_once(' ') {
-        Some((_, targets)) => targets.replace('=', " ").replace(',', ", "),
-        None => Scope::default().describe(),
+    let targets: Vec<_> = decode_place(place)
+        .map(|(kind, id)| format!("{kind} {id}"))
+        .collect();
+    if targets.is_empty() {
+        Scope::default().describe()
+    } else {
+        targets.join(", ")
     }
 }
 

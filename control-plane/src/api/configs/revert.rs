@@ -21,6 +21,12 @@ use super::ConfigUpdate;
 use super::step::{build_update, ensure_no_problem};
 use crate::api::Api;
 
+struct PlannedRevert {
+    update: ConfigUpdate,
+    /// What the reverted revision has changed in Kong.
+    written: Vec<v1::ConfigChange>,
+}
+
 impl Api {
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
     pub(in crate::api) async fn preview_revert(
@@ -30,7 +36,11 @@ impl Api {
         index: usize,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
         let step = &undo.steps[index];
-        let Some(update) = self.build_revert(group, undo, index).await? else {
+        let Some(PlannedRevert {
+            update,
+            mut written,
+        }) = self.build_revert(group, undo, index).await?
+        else {
             return Ok(Vec::new());
         };
         self.publisher
@@ -44,9 +54,8 @@ impl Api {
         let number = step.reverts.unwrap_or_default();
         let is_unwritten = progress::find_written(&self.copy_configs(group), number).is_none();
         if follows_other_release || is_unwritten {
-            let mut edits = self.load_edits(group, number).await?;
-            edits.retain(|edit| step.plugins.contains(&edit.plugin));
-            return Ok(edits.into_iter().map(invert).collect());
+            written.retain(|edit| step.plugins.contains(&edit.plugin));
+            return Ok(written.into_iter().map(invert).collect());
         }
 
         let mut update = ConfigUpdate {
@@ -76,7 +85,9 @@ impl Api {
         group: &GroupName,
         undo: &Change,
     ) -> Result<(), Fault> {
-        let Some(mut update) = self.build_revert(group, undo, undo.started).await? else {
+        let Some(PlannedRevert { mut update, .. }) =
+            self.build_revert(group, undo, undo.started).await?
+        else {
             return Ok(());
         };
         let comparison = self.apply_without_orphans(&mut update).await?;
@@ -118,7 +129,7 @@ impl Api {
         group: &GroupName,
         undo: &Change,
         index: usize,
-    ) -> Result<Option<ConfigUpdate>, Fault> {
+    ) -> Result<Option<PlannedRevert>, Fault> {
         let step = &undo.steps[index];
         let Some(number) = step.reverts else {
             return Ok(None);
@@ -135,13 +146,14 @@ impl Api {
         self.ensure_no_conflict(group, number, undo, &revert.conflicts)
             .await?;
 
-        Ok(Some(ConfigUpdate {
+        let update = ConfigUpdate {
             reverts: Some(number),
             is_rescue: undo.is_rescue,
             base: configs.newest().map(|revision| revision.number),
             check: choose_check(undo, index),
             ..build_update(group, undo, index, revert.request)
-        }))
+        };
+        Ok(Some(PlannedRevert { update, written }))
     }
 
     /// Two entries can differ only in spelling, as with a default that is written out. So a conflict

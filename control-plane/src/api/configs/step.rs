@@ -11,7 +11,7 @@ use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
 use kctl_core::state::changes::effects::{self, Part};
 use kctl_core::state::operation::RequestKey;
-use kctl_kong_config::compare::Action;
+use kctl_kong_config::prune::spare_configs_of_removals;
 use kctl_kong_config::review::covers;
 use kctl_kong_config::{Entry, exchange};
 use kctl_shared::change::ChangeStepKind;
@@ -89,7 +89,12 @@ impl Api {
                 .iter()
                 .map(change_view)
                 .collect();
-            spare_configs_of_removals(&mut request, &mut due, &removed);
+            if !removed.is_empty() && request.prune.is_some() {
+                request.prune = None;
+                request
+                    .delete
+                    .extend(spare_configs_of_removals(&mut due, &removed));
+            }
             if step.only_planned && !covers(&step.planned, &step.unplanned, &due) {
                 return Err(outdated("the configurations in Kong"));
             }
@@ -134,29 +139,12 @@ fn list_later_revisions(state: &ClusterState, group: &GroupName, change: &Change
         .collect()
 }
 
-fn list_removed_plugins(change: &Change) -> BTreeSet<&String> {
+fn list_removed_plugins(change: &Change) -> Vec<String> {
     let removals = change
         .steps
         .iter()
         .filter(|step| step.kind == ChangeStepKind::Remove);
-    removals.flat_map(|step| &step.plugins).collect()
-}
-
-/// Replaces `prune` with a list of the deletions of all other plugins. A removal must delete the
-/// configurations of its plugin itself, so that its undo restores them.
-fn spare_configs_of_removals(
-    request: &mut exchange::Request,
-    due: &mut Vec<v1::ConfigChange>,
-    removed: &BTreeSet<&String>,
-) {
-    if removed.is_empty() || request.prune.take().is_none() {
-        return;
-    }
-    due.retain(|change| change.action != Action::Delete || !removed.contains(&change.plugin));
-    let deletions = due.iter().filter(|change| change.action == Action::Delete);
-    request
-        .delete
-        .extend(deletions.map(|change| change.id.clone()));
+    removals.flat_map(|step| &step.plugins).cloned().collect()
 }
 
 fn outdated(subject: &str) -> Fault {

@@ -14,7 +14,7 @@ mod values;
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::compare::Action;
+use kctl_kong_config::prune::list_deleted_ids;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, InheritedConfig};
 
 use super::change::compare;
@@ -212,15 +212,4 @@ async fn select_first_values(
     // A missing route or service that decK will create says nothing about the values.
     let is_accepted = report.problems.iter().all(|problem| problem.awaits_deck);
     Ok(is_accepted.then_some(first))
-}
-
-pub fn list_deleted_ids(
-    changes: &[ConfigChange],
-    includes_plugin: impl Fn(&String) -> bool,
-) -> Vec<String> {
-    changes
-        .iter()
-        .filter(|change| change.action == Action::Delete && includes_plugin(&change.plugin))
-        .map(|change| change.id.clone())
-        .collect()
 }

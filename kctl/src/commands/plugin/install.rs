@@ -380,11 +380,20 @@ pub(crate) async fn follow_started(
         )
         .await;
     }
+    finish_batch(ctx, accepted, flow, &names).await
+}
+
+async fn finish_batch(
+    ctx: &CommandContext,
+    accepted: BatchAccepted,
+    flow: &FlowArgs,
+    names: &[String],
+) -> Outcome {
     batch::finish(
         ctx,
         accepted,
         flow,
-        &names,
+        names,
         describe_install,
         describe_installs,
     )
@@ -403,17 +412,7 @@ pub(crate) async fn follow(
         .map(|plugin| plugin.package.plugin.to_string())
         .collect();
     match accepted {
-        Accepted::Batch(accepted) => {
-            batch::finish(
-                ctx,
-                accepted,
-                flow,
-                &names,
-                describe_install,
-                describe_installs,
-            )
-            .await
-        }
+        Accepted::Batch(accepted) => finish_batch(ctx, accepted, flow, &names).await,
         Accepted::One(accepted) => {
             let name = &names[0];
             let note = accepted.note.clone();

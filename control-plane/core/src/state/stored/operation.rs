@@ -14,6 +14,7 @@
 
 mod details;
 mod intervention;
+mod place;
 mod policy;
 mod rehearsal;
 mod step;
@@ -38,6 +39,7 @@ pub use intervention::{
     PauseCause, RequestKey,
 };
 pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
+pub use place::decode_place;
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
 pub use rehearsal::{Rehearsal, Rehearser};
 pub use step::{NodeStep, Step, Verdict};

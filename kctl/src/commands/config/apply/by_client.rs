@@ -3,6 +3,7 @@
 //! If the user has reviewed a plan, kctl must write no other changes. So the write can carry a
 //! *fingerprint*, which identifies the state of Kong that was compared with the files.
 
+use kctl_kong_config::prune::spare_configs_of_removals;
 use kctl_kong_config::review::covers;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, RemoveBatchRequest};
 
@@ -11,11 +12,8 @@ use super::results::Results;
 use super::steps::{ConfigStep, Step};
 use crate::cli::{ApplyArgs, FlowArgs};
 use crate::client::PluginApi;
-use crate::command_context::CommandContext;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::config::change::compare;
-use crate::commands::config::files::Files;
-use crate::commands::config::plan::list_deleted_ids;
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::config::problem::outdated;
 use crate::commands::plugin::install;
@@ -86,7 +84,12 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> Outcome {
         let mut files = step.files.clone();
-        spare_configs_of_removals(results.ctx, &mut files, &self.changes.removals).await?;
+        let removals = &self.changes.removals;
+        if !removals.is_empty() && files.request.prune {
+            let mut due = compare(results.ctx, &files.request).await?.changes;
+            files.request.prune = false;
+            files.request.delete = spare_configs_of_removals(&mut due, removals);
+        }
 
         let mut fingerprint = String::new();
         let review = &step.request;
@@ -119,22 +122,4 @@ fn print_unstarted(steps: &[Step<'_>]) {
             tasks.join("; ")
         );
     }
-}
-
-/// Keeps `--prune` from deleting the configurations of the plugins in `removals`, by replacing it
-/// with a list of all other deletions. The removal of a plugin must delete its configurations
-/// itself, so that `plugin undo` restores them too.
-async fn spare_configs_of_removals(
-    ctx: &CommandContext,
-    files: &mut Files,
-    removals: &[String],
-) -> Outcome {
-    if removals.is_empty() || !files.request.prune {
-        return Ok(());
-    }
-    let comparison = compare(ctx, &files.request).await?;
-    files.request.prune = false;
-    files.request.delete =
-        list_deleted_ids(&comparison.changes, |plugin| !removals.contains(plugin));
-    Ok(())
 }

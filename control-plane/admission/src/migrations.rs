@@ -1,4 +1,4 @@
-//! Compares the migrations of a release with those that have run in the group's database.
+//! Compares the migrations of a release with the applied migrations of the group's database.
 //!
 //! A group records what has run from feature level 6. Until a plugin has such a record, the
 //! releases in its history stand in. The caller reads the artifacts: see [`list_releases`].
@@ -74,7 +74,10 @@ impl Candidate {
 
 /// The migrations that a dry run declares, because its release may not be uploaded.
 pub fn parse_declared(install: &v1::InstallRequest) -> Result<MigrationsByRelease, Fault> {
-    let Some(declared) = install.migrations.as_ref().filter(|_| install.dry_run) else {
+    if !install.dry_run {
+        return Ok(MigrationsByRelease::new());
+    }
+    let Some(declared) = &install.migrations else {
         return Ok(MigrationsByRelease::new());
     };
     let mut migrations = Vec::new();

@@ -51,11 +51,14 @@ pub fn list_edits<'a>(before: &'a ConfigSet, after: &'a ConfigSet) -> Vec<Edit<'
     for id in &after.changed {
         let new = new_entries.get(id.as_str()).copied();
         let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
-        let old = old_entries
-            .get(id.as_str())
-            .copied()
-            .or_else(|| find_adopted(before, after, id))
-            .filter(|_| !is_new_to_kong);
+        let old = if is_new_to_kong {
+            None
+        } else {
+            old_entries
+                .get(id.as_str())
+                .copied()
+                .or_else(|| find_adopted(before, after, id))
+        };
         if let Some(entry) = new.or(old)
             && old != new
         {
@@ -180,7 +183,11 @@ impl Revert {
         match edit.before {
             Some(former) => {
                 // A later revision may have moved the configuration.
-                let place = current.filter(|_| !must_move_back).unwrap_or(former);
+                let place = if must_move_back {
+                    former
+                } else {
+                    current.unwrap_or(former)
+                };
                 self.request.entries.push(with_settings(place, id, merged));
             }
             None => {

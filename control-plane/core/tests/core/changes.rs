@@ -78,7 +78,7 @@ fn reject_undo(world: &World, number: u32) -> Code {
     world.plan_undo_of(number, ALL_PLUGINS).unwrap_err().code
 }
 
-/// The undo as it is planned while clients are harmed.
+/// The plan of an undo during harm to clients.
 fn plan_rescue(world: &World, number: u32) -> ChangePlan {
     let mut plan = world.plan_undo_of(number, ALL_PLUGINS).unwrap();
     plan.change.is_rescue = true;

@@ -219,7 +219,11 @@ impl Api {
             reverts: update.reverts,
             // Older members would drop these fields.
             is_rescue: update.is_rescue && level >= Level::SIX,
-            intent: update.intent.filter(|_| level >= Level::SIX),
+            intent: if level >= Level::SIX {
+                update.intent
+            } else {
+                None
+            },
             watch,
         };
 

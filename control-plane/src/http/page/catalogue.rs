@@ -1,5 +1,5 @@
 //! The table of installed plugins with their progress, of plugins that kctl only configures, and of
-//! those that were put on nodes without kctl. It is the page `/plugins`, and a part of the overview.
+//! plugins put on nodes without kctl. It is the page `/plugins`, and a part of the overview.
 
 use std::collections::BTreeSet;
 

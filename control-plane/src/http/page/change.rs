@@ -137,7 +137,11 @@ impl<'a> ChangePage<'a> {
                 .map(|operation| OperationCard::new(operation, request))
                 .collect(),
             steps: ChangeSteps::new(change, step_details, request),
-            values_fault: details.as_ref().err().filter(|_| has_values),
+            values_fault: if has_values {
+                details.as_ref().err()
+            } else {
+                None
+            },
             command: Advice::new(&command.to_string()),
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn audit(filter: &str, value: &str) -> String {
     with_query("/audit", &[(filter, value)])
 }
 
-/// The changes of a group; with a `plugin`, only those that touch it.
+/// The changes of a group; with a `plugin`, only the changes of that plugin.
 pub(super) fn history(group: &str, plugin: &str) -> String {
     with_query("/history", &[("group", group), ("plugin", plugin)])
 }

@@ -156,7 +156,11 @@ impl PageRequest {
         to: &str,
     ) -> Option<String> {
         let are_kept = self.reads().has_release(from) && self.reads().has_release(to);
-        link::diff(name, group, from, to).filter(|_| are_kept)
+        if are_kept {
+            link::diff(name, group, from, to)
+        } else {
+            None
+        }
     }
 
     pub(super) fn running_operations(&self) -> impl Iterator<Item = &OperationView> {

@@ -75,7 +75,11 @@ async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
     results.group = group_name(&wanted.files.request.group).to_owned();
 
     // The file of `--lock` records the exact rocks, even if no release changes.
-    let lock = wanted.changes.lock.take().filter(|_| !args.flow.dry_run);
+    let lock = if args.flow.dry_run {
+        None
+    } else {
+        wanted.changes.lock.take()
+    };
     if let Some(lock) = &lock {
         lock.ensure_writable()?;
     }
@@ -233,7 +237,8 @@ async fn execute(
     results.report = Some(plan.report);
 
     // A saved plan may have only configurations left, which are one request.
-    let Some(intent) = intent.filter(|_| !changes.is_empty()) else {
+    let intent_of_steps = if changes.is_empty() { None } else { intent };
+    let Some(intent) = intent_of_steps else {
         let runner = by_client::Runner {
             changes,
             intent,

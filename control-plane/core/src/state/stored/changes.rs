@@ -85,10 +85,14 @@ impl Change {
 
     /// The releases of the steps that may still start.
     pub fn pending_releases(&self) -> impl Iterator<Item = Digest> {
+        let first_pending = if self.requests.is_some() {
+            self.started
+        } else {
+            self.steps.len()
+        };
         self.steps
             .iter()
-            .skip(self.started)
-            .filter(|_| self.requests.is_some())
+            .skip(first_pending)
             .flat_map(|step| step.releases.iter().copied())
     }
 

@@ -142,7 +142,7 @@ fn plan_configs(
     })
 }
 
-/// The request for configurations that nobody has compared with Kong.
+/// The request for configurations that were not compared with Kong.
 pub(super) fn build_unreviewed(files: &Files, rollout: &RolloutArgs) -> ConfigStepRequest {
     ConfigStepRequest {
         configs: Some(files.request.clone()),

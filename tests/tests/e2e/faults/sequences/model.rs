@@ -147,7 +147,7 @@ pub struct Model {
     seed: u64,
     /// The revisions of each plugin, oldest first.
     histories: BTreeMap<Plugin, Vec<Revision>>,
-    /// Oldest first, with those that kctl has forgotten.
+    /// Oldest first, even if kctl has forgotten them.
     pub changes: Vec<Change>,
     /// The id of the change whose flaw has not shown yet.
     latent_change: Option<usize>,

@@ -63,9 +63,11 @@ impl ChangeService for Api {
                 ..Default::default()
             }));
         }
-        Ok(Response::new(
-            self.describe_change(&group, request.id).await?,
-        ))
+        let mut details = self.describe_change(&group, request.id).await?;
+        if !request.with_variable_values {
+            self.mask_steps(&group, &mut details.steps);
+        }
+        Ok(Response::new(details))
     }
 
     async fn start(
@@ -136,13 +138,16 @@ impl Api {
             .consensus
             .with_state(|state| changes::find_repeated(state, &group, &plan.change))?;
         if let Some(number) = repeated {
-            return self.describe_change(&group, number).await;
+            let mut details = self.describe_change(&group, number).await?;
+            self.mask_steps(&group, &mut details.steps);
+            return Ok(details);
         }
         if plan.change.steps.is_empty() {
             return Err(Fault::new(Code::SUPERSEDED, "the same undo has just ended"));
         }
 
-        let steps = self.try_steps(&plan).await?;
+        let mut steps = self.try_steps(&plan).await?;
+        self.mask_steps(&group, &mut steps);
         ensure_undo_has_work(&plan, &steps)?;
         let mut details = self.publisher.view(|sources| v1::ChangeDetails {
             change: Some(sources.planned_change(&group, &plan.change)),
@@ -181,6 +186,12 @@ impl Api {
         match self.propose(command).await?[..] {
             [Event::ChangeStarted { change, .. }] => Ok(change),
             _ => Err(Fault::new(Code::INTERNAL, "a change began without an id")),
+        }
+    }
+
+    fn mask_steps(&self, group: &GroupName, steps: &mut [v1::ChangeStepDetails]) {
+        for step in steps {
+            self.mask_variable_fields(group, &mut step.configs);
         }
     }
 

@@ -85,6 +85,7 @@ impl ConfigService for Api {
             check: choose_check(request.no_traffic_check),
             accepts_denials: accepts_denials(&request.accept)?,
             intent: parse_intent(&request.intent)?,
+            variable_values: request.variable_values,
             ..ConfigUpdate::new(parse_allowed_group(&configs.group)?, change, key)
         };
         Ok(Response::new(self.apply_configs(update).await?))
@@ -147,7 +148,12 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
         let request = self.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
-        Ok(Response::new(self.apply_configs(update).await?))
+        let group = update.group.clone();
+        let mut accepted = self.apply_configs(update).await?;
+        if let Some(comparison) = &mut accepted.comparison {
+            self.mask_variable_fields(&group, &mut comparison.changes);
+        }
+        Ok(Response::new(accepted))
     }
 
     async fn accept(

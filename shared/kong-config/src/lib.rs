@@ -20,6 +20,7 @@
 //! | `order` | In which order can it be written? |
 //! | `effective` | Which configuration does Kong use for a request? |
 //! | `secret` | Which values are secret? |
+//! | `variables` | Which fields have their values from `DECK_` variables? |
 //! | `exchange` | What does an agent answer when the control plane asks it to compare? |
 //! | `prune` | Which deletions does a prune of some plugins make? |
 //! | `review` | Has a person seen all changes that are due? |
@@ -53,6 +54,7 @@ pub mod review;
 pub mod schema;
 pub mod scope;
 pub mod secret;
+pub mod variables;
 
 pub use entry::Entry;
 pub use packed::PackedJson;

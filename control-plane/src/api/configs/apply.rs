@@ -60,6 +60,8 @@ pub(super) struct ConfigUpdate {
     pub reverts: Option<u32>,
     pub is_rescue: bool,
     pub intent: Option<String>,
+    /// The texts in `request` that come from environment variables.
+    pub variable_values: Vec<String>,
 }
 
 impl ConfigUpdate {
@@ -79,6 +81,7 @@ impl ConfigUpdate {
             reverts: None,
             is_rescue: false,
             intent: None,
+            variable_values: Vec::new(),
         }
     }
 
@@ -195,7 +198,7 @@ impl Api {
         let context = sealing_context(&update.group);
         let (sealed_set, edits) = try_join(
             self.vault.seal_and_store(&context, &bytes),
-            self.store_edits(level, &update.group, &compared.answer.comparison.changes),
+            self.store_edits(level, &update, &compared.answer.comparison.changes),
         )
         .await?;
         let watch = build_watch(level, &update, &compared.answer.comparison.changes);

@@ -10,8 +10,8 @@ use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_kong_config::revert;
 use kctl_kong_config::secret::{self, Secrets, split_path};
+use kctl_kong_config::{revert, variables};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::SecretFields;
@@ -23,6 +23,7 @@ use kctl_shared::routes::RouteScope;
 use prost::Message as _;
 use serde_json::Value;
 
+use super::ConfigUpdate;
 use super::views::{change_view, field_view};
 use crate::api::Api;
 
@@ -40,23 +41,54 @@ impl Api {
     pub(super) async fn store_edits(
         &self,
         level: Level,
-        group: &GroupName,
+        update: &ConfigUpdate,
         changes: &[Change],
     ) -> Result<Option<Edits>, Fault> {
         if level < Level::SIX {
             return Ok(None);
         }
+        let group = &update.group;
+        // A later edit shows a variable's value as its old one, so the recorded fields stay.
+        let mut variable_fields = self.copy_variable_fields(group);
+        variables::record_fields(
+            &mut variable_fields,
+            &update.variable_values,
+            &update.request.entries,
+            changes,
+        );
         let values = v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
             ..Default::default()
         };
         Ok(Some(Edits {
             by_plugin: name_edits(changes),
+            variable_fields,
             values: self
                 .vault
                 .seal_and_store(&sealing_context(group), &values.encode_to_vec())
                 .await?,
         }))
+    }
+
+    /// Masks the fields that had values from `DECK_` variables.
+    pub(in crate::api) fn mask_variable_fields(
+        &self,
+        group: &GroupName,
+        changes: &mut [v1::ConfigChange],
+    ) {
+        let fields = self.copy_variable_fields(group);
+        for change in changes {
+            mask_fields(change, &fields);
+        }
+    }
+
+    fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
+        self.consensus
+            .with_state(|state| {
+                let newest = state.groups.get(group)?.configs.newest()?;
+                Some(newest.edits.as_ref()?.variable_fields.clone())
+            })
+            .unwrap_or_default()
     }
 
     /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.
@@ -86,7 +118,8 @@ impl Api {
         let mut values = v1::ConfigComparison::decode(&bytes[..])
             .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?;
         for change in &mut values.changes {
-            mask_declared_secrets(change, &configs.secrets);
+            // The group may have declared a field secret after the revision.
+            mask_fields(change, &configs.secrets);
         }
         Ok(values.changes)
     }
@@ -258,9 +291,8 @@ fn edit_view(edit: &revert::Edit<'_>) -> v1::ConfigChange {
     }
 }
 
-/// The group may have declared a field secret after the revision.
-fn mask_declared_secrets(change: &mut v1::ConfigChange, declared: &SecretFields) {
-    let Some(secrets) = declared.get(&change.plugin).map(Secrets::at) else {
+fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
+    let Some(secrets) = fields.get(&change.plugin).map(Secrets::at) else {
         return;
     };
     for field in &mut change.fields {

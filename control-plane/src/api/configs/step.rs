@@ -114,6 +114,7 @@ impl Api {
             base: Some(base),
             check: choose_check(step.no_traffic_check),
             accepts_denials: accepts_denials(&step.accept)?,
+            variable_values: step.variable_values.clone(),
             ..build_update(group, change, change.started, request)
         };
         let accepted = self.try_apply(update.clone()).await?;

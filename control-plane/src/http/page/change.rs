@@ -87,6 +87,7 @@ impl Page for Change {
             group: group.to_string(),
             id: number,
             brief: false,
+            with_variable_values: false,
         });
         let details = self.details.get(local.clone(), call).await;
         // Right after a confirmation, a follower may not have the new change yet.

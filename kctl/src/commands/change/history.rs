@@ -26,6 +26,7 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> Outcome {
         group: args.group.clone(),
         id,
         brief: false,
+        with_variable_values: false,
     };
     let answer = ctx.client.unary(ChangeApi::get, request).await;
     let mut change = explain_failure(ctx, answer, &args.group).await?;

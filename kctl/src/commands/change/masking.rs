@@ -1,4 +1,5 @@
-//! Masks the values of `DECK_` variables in changes. The leader has masked the secret fields.
+//! Masks the values of the reader's `DECK_` variables in changes. The leader has masked the secret
+//! fields, and the fields that had values from a writer's variables.
 
 use kctl_shared::proto::v1::{ChangeDetails, ChangeView};
 

@@ -8,14 +8,13 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::declarative;
 use kctl_kong_config::secret::{MASK, mask};
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison};
+use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Shorter texts, such as `5` or `off`, occur everywhere by chance. kctl masks one only if a file
-/// uses its variable, and only in the values of fields, not in names or messages.
-const MIN_DISTINCTIVE_LENGTH: usize = 5;
-/// The minimum length in the values of fields, where even the shortest texts are masked.
+/// The minimum length in the values of fields, where even the shortest texts are masked if a file
+/// uses their variables.
 const ANY_LENGTH: usize = 1;
 
 /// The texts to mask.
@@ -51,6 +50,23 @@ impl EnvValues {
     /// For a command that reads no files: the values of all `DECK_` variables.
     pub fn without_files() -> Self {
         Self::new([])
+    }
+
+    /// The texts that the request contains. The leader must not get the others, such as decK's token.
+    pub fn list_used_in(&self, request: &ConfigsRequest) -> Vec<String> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let configs: Value = request
+            .configs
+            .iter()
+            .filter_map(|config| serde_json::from_str::<Value>(&config.config).ok())
+            .collect();
+        self.0
+            .iter()
+            .filter(|text| occurs_in(text, &configs))
+            .cloned()
+            .collect()
     }
 
     /// Adds every scalar inside `value`.

@@ -116,6 +116,7 @@ async fn find_undo(
         group: group.to_owned(),
         id: own_revision.change,
         brief: true,
+        with_variable_values: false,
     };
     // An error here must not hide that Kong has the revision.
     let details = ctx.client.unary(ChangeApi::get, request).await.ok()?;

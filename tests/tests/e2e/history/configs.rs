@@ -1,5 +1,7 @@
 //! The history and the undo of configurations: later changes, secrets and bad input.
 
+use std::fs;
+
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::exit_code;
 use kctl_tests::kong_nodes::use_on_route;
@@ -50,13 +52,19 @@ fn an_undo_keeps_later_changes_or_names_the_conflict() {
 #[test]
 fn no_history_or_plan_shows_a_secret() {
     let cluster = &Cluster::start(1, 1);
-    for version in ["old", "new"] {
+    // The first apply has several steps, and the second only configurations.
+    for (version, field) in [("old", "headers"), ("new", "exposed_headers")] {
         let configs = json!([
-            {"name": "cors", "config": {"headers": [format!("hush-{version}")]}},
+            {"name": "cors", "config": {field: ["VARIABLE"]}},
             {"name": "gate", "config": {"header": format!("hush-field-{version}")}},
         ]);
         commit(cluster, &[("gate", "1.0.0", "")], configs);
-        run(cluster, "apply -f kong.json -y").ok();
+        let file = cluster.temp().join("kong.json");
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(&file, text.replace("VARIABLE", r#"${{ env "DECK_X" }}"#)).unwrap();
+        let mut apply = cluster.command(&["apply", "-y", "-f"]);
+        apply.arg(file).env("DECK_X", format!("hush-{version}"));
+        KctlOutput::from(apply.output().unwrap()).ok();
     }
     run(cluster, "group set --secret-fields gate=config.header").ok();
 
@@ -64,11 +72,11 @@ fn no_history_or_plan_shows_a_secret() {
         "history 2",
         "history 2 -o json",
         "undo 2 --dry-run",
+        "config undo --dry-run",
         "undo 2 -o json",
+        "history 3",
     ] {
-        let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
-        command.envs([("DECK_OLD", "hush-old"), ("DECK_NEW", "hush-new")]);
-        let output = KctlOutput::from(command.output().unwrap());
+        let output = run(cluster, line);
         assert!(!format!("{output:?}").contains("hush"), "{output:?}");
         assert_contains(&output.ok(), "****");
     }

@@ -95,6 +95,9 @@ pub struct Edits {
     pub by_plugin: BTreeMap<String, PluginEdits>,
     /// The sealed file with all edits and their values. Secrets are masked in it.
     pub values: Digest,
+    /// The fields that had values from `DECK_` variables, in this revision or an earlier one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variable_fields: SecretFields,
 }
 
 /// The configurations of one plugin that a revision creates, updates or deletes.

@@ -53,6 +53,7 @@ impl World {
         let edits = Edits {
             by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
             values: digest_of(&format!("edits {number}")),
+            variable_fields: BTreeMap::new(),
         };
         ConfigRevision {
             edits: Some(edits),

@@ -35,6 +35,7 @@ pub(crate) async fn fetch_change(
         group: group.to_owned(),
         id,
         brief: true,
+        with_variable_values: false,
     };
     let details = client.unary(ChangeApi::get, request).await?;
     Ok(details.change.unwrap_or_default())
@@ -56,6 +57,8 @@ pub(crate) async fn wait_for_step(
         group: change.group.clone(),
         id: change.id,
         brief: false,
+        // An `apply` masks them like its plan, which follows `--show-env-values`.
+        with_variable_values: true,
     };
     let all_steps = ctx.client.unary(ChangeApi::get, request).await?.steps;
     let details = all_steps.into_iter().nth(index).unwrap_or_default();

@@ -18,6 +18,7 @@ pub(super) fn build_request(
 ) -> ApplyConfigsRequest {
     let mut request = ApplyConfigsRequest {
         configs: Some(files.request.clone()),
+        variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
         ..ApplyConfigsRequest::default()
     };

@@ -146,6 +146,7 @@ fn plan_configs(
 pub(super) fn build_unreviewed(files: &Files, rollout: &RolloutArgs) -> ConfigStepRequest {
     ConfigStepRequest {
         configs: Some(files.request.clone()),
+        variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
         accept: list_accepted(rollout),
         planned: files.request.configs.iter().map(announce).collect(),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::{self, Effect};
+use kctl_core::state::changes::effects::{self, Effect, Part};
 use kctl_core::state::changes::{self, Change, ChangeStep, progress};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
@@ -145,13 +145,24 @@ impl ViewSources<'_> {
     fn is_undoable(&self, group: &Group, change: &Change, effects: &[&Effect<'_>]) -> bool {
         let mut lasting = effects
             .iter()
-            .filter(|effect| effect.undone_by.is_none())
+            .filter(|effect| effect.undone_by.is_none() && !only_adopts(effect))
             .peekable();
         let has_anything_to_undo = lasting.peek().is_some() || change.next_step().is_some();
         self.state.feature_level >= Level::SIX
             && has_anything_to_undo
             && !change.is_rescue
-            && !lasting.any(|effect| effect.has_ended_harm(self.state, group))
+            && !lasting.any(|effect| {
+                effect.has_ended_harm(self.state, group) || self.is_former_release_pruned(effect)
+            })
+    }
+
+    fn is_former_release_pruned(&self, effect: &Effect<'_>) -> bool {
+        match effect.part {
+            Part::Release(operation) => operation
+                .former_release()
+                .is_some_and(|former| !self.state.releases.contains_key(&former.release)),
+            Part::Configs(_) => false,
+        }
     }
 
     fn change_step_view(
@@ -218,6 +229,16 @@ impl ViewSources<'_> {
             ));
         }
         missing
+    }
+}
+
+fn only_adopts(effect: &Effect<'_>) -> bool {
+    match effect.part {
+        Part::Configs(revision) => revision
+            .edits
+            .as_ref()
+            .is_some_and(|edits| edits.only_adopts),
+        Part::Release(_) => false,
     }
 }
 

@@ -350,6 +350,20 @@ fn the_release_of_a_pending_step_outlives_a_prune_and_another_failed_install() {
 }
 
 #[test]
+fn no_undo_is_offered_once_the_former_release_is_pruned() {
+    let mut world = finish_upgrade();
+    assert!(world.change_view(2).undoable);
+    let prune = Command::PruneReleases {
+        plugin: PLUGIN.parse().unwrap(),
+        releases: BTreeMap::from([(digest_of("1.0.0"), "1.0.0".to_owned())]),
+        gives_up_undo: true,
+        reason: String::new(),
+    };
+    world.try_propose(prune).unwrap();
+    assert!(!world.change_view(2).undoable);
+}
+
+#[test]
 fn the_history_is_bounded_and_keeps_what_the_undo_of_its_oldest_change_needs() {
     let mut world = world_at(Level::SIX);
     let first_edits = world.next_revision().edits.unwrap().values;

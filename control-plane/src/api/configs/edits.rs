@@ -62,6 +62,7 @@ impl Api {
         };
         Ok(Some(Edits {
             by_plugin: name_edits(changes),
+            only_adopts: !changes.is_empty() && changes.iter().all(Change::only_adds_tag),
             variable_fields,
             values: self
                 .vault

@@ -1,5 +1,6 @@
 //! `kctl history`: lists the changes of a group, or shows one of them.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ChangeView, GetChangeRequest, ListChangesRequest};
 use kctl_shared::suggestion::SuggestedCommand;
@@ -30,6 +31,19 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> Outcome {
     };
     let answer = ctx.client.unary(ChangeApi::get, request).await;
     let mut change = explain_failure(ctx, answer, &args.group).await?;
+    if let Some(plugin) = &args.plugin
+        && let Some(view) = &change.change
+        && !view.touches(plugin)
+    {
+        let message = format!("change {id} did not touch {plugin:?}");
+        let history = SuggestedCommand::new("history")
+            .arg("--plugin")
+            .arg(plugin)
+            .group(&args.group);
+        return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
+            .hint(history)
+            .into());
+    }
     mask_details(&mut change, &EnvValues::without_files());
     details::print(ctx, change, args.plugin.as_deref()).await
 }

@@ -85,8 +85,9 @@ pub(crate) async fn wait_and_print(
         return Err(CliError::OperationFailed);
     }
 
-    // The last line of a change with several steps names its undo.
-    let undo = if report.is_one_step && own_revision.change != 0 {
+    // The last line of a change with several steps names its undo, and so does a warning of denials.
+    let is_step_of_change = report.is_one_step && own_revision.change != 0;
+    let undo = if is_step_of_change || own_revision.denials.is_some() {
         None
     } else {
         find_undo(ctx, group, &own_revision, &newest).await

@@ -96,6 +96,11 @@ fn mistakes_change_nothing_and_name_the_next_command() {
         ("plugin undo gate 2", exit_code::USAGE, "--to 2"),
         ("undo 9", exit_code::NOT_FOUND, "kctl history"),
         ("history 9", exit_code::NOT_FOUND, "kctl history"),
+        (
+            "history 1 --plugin gate",
+            exit_code::NOT_FOUND,
+            "did not touch",
+        ),
         ("undo 1 --group absent", exit_code::NOT_FOUND, "absent"),
     ] {
         let output = run(cluster, line);
@@ -108,6 +113,11 @@ fn mistakes_change_nothing_and_name_the_next_command() {
     use_on_route(cluster, "key-auth");
     let plan = run(cluster, "config set key-auth --enabled false --dry-run");
     assert_contains(&plan.stderr, "key-auth stays on (route r)");
+
+    let entities = cluster.entities(&cluster.nodes()[0], "key-auth").unwrap();
+    let id = entities[0]["id"].as_str().unwrap();
+    let adopted = run(cluster, &format!("config adopt {id} -y")).ok();
+    assert!(!adopted.contains("undo:"), "{adopted}");
 }
 
 #[test]

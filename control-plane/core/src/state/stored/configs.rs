@@ -98,6 +98,9 @@ pub struct Edits {
     /// The fields that had values from `DECK_` variables, in this revision or an earlier one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variable_fields: SecretFields,
+    /// The revision only puts kctl's tag on configurations. No undo takes that back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_adopts: bool,
 }
 
 /// The configurations of one plugin that a revision creates, updates or deletes.

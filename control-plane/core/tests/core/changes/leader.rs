@@ -54,6 +54,7 @@ impl World {
             by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
             values: digest_of(&format!("edits {number}")),
             variable_fields: BTreeMap::new(),
+            only_adopts: false,
         };
         ConfigRevision {
             edits: Some(edits),

@@ -84,6 +84,8 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> Outcome {
         let mut files = step.files.clone();
+        // With an intent, this is the only step, and its result must name the undo.
+        files.is_one_step = self.intent.is_none();
         let removals = &self.changes.removals;
         if !removals.is_empty() && files.request.prune {
             let mut due = compare(results.ctx, &files.request).await?.changes;

@@ -4,6 +4,7 @@
 //! A step's requests are admitted like any other, once it is the step's turn.
 
 mod rescue;
+mod retry;
 mod undo;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
 pub use self::rescue::is_harm_seen;
+pub use self::retry::{ensure_no_second_effect, ensure_valid_retry};
 pub use self::undo::{conflict, plan_undo};
 use crate::request;
 

@@ -78,9 +78,13 @@ impl ChangeService for Api {
         parse_allowed_group(&request.group)?;
         self.levels.require(Level::SIX).await?;
         let dry_run = request.dry_run;
-        Ok(Response::new(
-            self.begin_change(change::plan(request)?, dry_run).await?,
-        ))
+        let plan = change::plan(request)?;
+        if let Some(intent) = &plan.change.intent {
+            self.publisher.view(|sources| {
+                change::ensure_valid_retry(sources, &plan.group, &plan.change.request, intent)
+            })?;
+        }
+        Ok(Response::new(self.begin_change(plan, dry_run).await?))
     }
 
     async fn undo(

@@ -7,7 +7,7 @@ mod leader;
 
 use std::collections::BTreeMap;
 
-use kctl_admission::change::ChangePlan;
+use kctl_admission::change::{ChangePlan, ensure_no_second_effect, ensure_valid_retry};
 use kctl_core::state::changes::KEPT_CHANGES;
 use kctl_core::state::changes::progress::Due;
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
@@ -211,6 +211,24 @@ fn a_repeated_start_or_step_has_no_second_effect() {
         world.propose_change(&same_intent).unwrap_err(),
         "REQUEST_ID_REUSED"
     );
+}
+
+#[test]
+fn a_request_id_is_valid_only_for_the_same_apply_until_its_undo() {
+    let (mut world, plan) = plan_upgrade();
+    world.run_change(&plan);
+    let intent = plan.change.intent.unwrap();
+    let mut key = plan.change.request;
+    key.body = "only configurations".into();
+    ensure_valid_retry(world.sources(), &group(), &key, &intent).unwrap();
+
+    let other_files = ensure_valid_retry(world.sources(), &group(), &key, "other files");
+    let second_write = ensure_no_second_effect(world.sources(), &group(), &key);
+    world.run_change(&world.plan_undo_of(2, ALL_PLUGINS).unwrap());
+    let after_undo = ensure_valid_retry(world.sources(), &group(), &key, &intent);
+    for result in [other_files, second_write, after_undo] {
+        assert_eq!(result.unwrap_err().code, Code::REQUEST_ID_REUSED);
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join;
+use kctl_admission::change::{ensure_no_second_effect, ensure_valid_retry};
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
@@ -114,6 +115,10 @@ impl Api {
         &self,
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
+        if let Some(intent) = &update.intent {
+            self.publisher
+                .view(|sources| ensure_valid_retry(sources, &update.group, &update.key, intent))?;
+        }
         // Recognize a retry first: its own revision may have changed Kong, which would make its
         // plan look out of date.
         if let Some(revision) = self.find_revision_of_request(&update.group, &update.key) {
@@ -154,6 +159,8 @@ impl Api {
             });
         }
 
+        self.publisher
+            .view(|sources| ensure_no_second_effect(sources, &update.group, &update.key))?;
         self.ensure_plugins_not_busy(&update, &comparison)?;
         let revision = self.commit_revision(update, &compared).await?;
         Ok(v1::ConfigsAccepted {

@@ -1,6 +1,7 @@
 //! `kctl undo`: takes a whole change back, and keeps later ones.
 
 use std::io::{self, IsTerminal as _};
+use std::time::Duration;
 
 use kctl_shared::proto::v1::{ChangeDetails, UndoChangeRequest};
 use kctl_shared::suggestion::SuggestedCommand;
@@ -16,9 +17,12 @@ use crate::commands::config::environment::EnvValues;
 use crate::commands::config::report::join_lines;
 use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
-use crate::fail::Outcome;
-use crate::output::{adapt_suggestions, fold, merge_facts};
+use crate::fail::{CliError, Outcome};
+use crate::output::{adapt_suggestions, fold, merge_facts, note};
 use crate::progress::{show_plan, show_warnings};
+
+/// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
+const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
     let flow = &args.flow;
@@ -35,12 +39,12 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
         configs_gone: args.configs_gone,
     };
     if !needs_confirmation(&args) {
-        return show_and_finish(ctx, send(ctx, request).await?, flow).await;
+        return show_and_finish(ctx, send(ctx, request, flow).await?, flow).await;
     }
 
     // Another change may become the newest while the user reads the plan.
     request.id = confirm(ctx, &request, flow).await?;
-    finish(ctx, &Plan::new(send(ctx, request).await?), flow).await
+    finish(ctx, &Plan::new(send(ctx, request, flow).await?), flow).await
 }
 
 /// Without a terminal an id is consent enough, so that a fix from the status runs as printed.
@@ -62,7 +66,7 @@ async fn confirm(
         dry_run: true,
         ..request.clone()
     };
-    let plan = Plan::new(send(ctx, dry_run).await?);
+    let plan = Plan::new(send(ctx, dry_run, flow).await?);
     eprint!("{}", plan.render());
     show_warnings(flow.progress, &plan.warnings);
     let is_retry = plan.change.id != 0;
@@ -72,7 +76,12 @@ async fn confirm(
     Ok(plan.change.undoes)
 }
 
-async fn send(ctx: &CommandContext, request: UndoChangeRequest) -> Outcome<ChangeDetails> {
+/// The leader's plan can wait for an agent, so `--timeout` limits it like a step.
+async fn send(
+    ctx: &CommandContext,
+    request: UndoChangeRequest,
+    flow: &FlowArgs,
+) -> Outcome<ChangeDetails> {
     let group = &request.group;
     let alternative = format!(
         "{}; or {}",
@@ -82,7 +91,17 @@ async fn send(ctx: &CommandContext, request: UndoChangeRequest) -> Outcome<Chang
             .group(group),
         SuggestedCommand::new("config undo").group(group)
     );
-    let answer = ctx.client.unary(ChangeApi::undo, request).await;
+    let call = ctx.client.unary(ChangeApi::undo, request.clone());
+    let limit = flow.timeout.unwrap_or(Duration::MAX).max(MIN_PLANNING_TIME);
+    let Ok(answer) = tokio::time::timeout(limit, call).await else {
+        if request.dry_run {
+            note!("▲ The leader made no plan within --timeout; nothing was changed.");
+        } else {
+            let history = SuggestedCommand::new("history").group(group);
+            note!("▲ No plan within --timeout, so the undo may not have begun: {history}");
+        }
+        return Err(CliError::Unfinished);
+    };
     Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
 }
 

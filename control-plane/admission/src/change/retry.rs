@@ -1,0 +1,66 @@
+//! Decides whether an `apply` may use the request id of an earlier `apply`.
+
+use kctl_core::state::changes::Change;
+use kctl_core::state::operation::RequestKey;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_views::ViewSources;
+
+/// Rejects the id of a change with another intent. Also rejects the retry of an undone change,
+/// whose former answer would claim a state that the group no longer has.
+pub fn ensure_valid_retry(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    key: &RequestKey,
+    intent: &str,
+) -> Result<(), Fault> {
+    let Some(earlier) = find_earlier(sources, group, key) else {
+        return Ok(());
+    };
+    if earlier.intent.as_deref() != Some(intent) {
+        return Err(explain_reuse(earlier, "which asked for another state"));
+    }
+    match sources.change(group, earlier.number)?.undone_by.last() {
+        Some(undo) => Err(explain_reuse(
+            earlier,
+            &format!("which change {undo} has undone"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a new revision with the id of another request. Once its installs are done, the retry of
+/// an `apply` arrives as a request for configurations, and must have no second effect.
+pub fn ensure_no_second_effect(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    key: &RequestKey,
+) -> Result<(), Fault> {
+    match find_earlier(sources, group, key) {
+        Some(earlier) if earlier.request != *key => Err(explain_reuse(
+            earlier,
+            "and a retry writes no more configurations",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn find_earlier<'a>(
+    sources: ViewSources<'a>,
+    group: &GroupName,
+    key: &RequestKey,
+) -> Option<&'a Change> {
+    let changes = &sources.state.groups.get(group)?.changes;
+    changes
+        .iter()
+        .rfind(|change| change.intent.is_some() && change.request.id == key.id)
+}
+
+fn explain_reuse(earlier: &Change, detail: &str) -> Fault {
+    let message = format!(
+        "request id {} belongs to change {}, {detail}",
+        earlier.request.id, earlier.number
+    );
+    Fault::new(Code::REQUEST_ID_REUSED, message).hint("use a new --request-id for a new request")
+}

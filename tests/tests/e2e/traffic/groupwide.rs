@@ -88,10 +88,12 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     let LiveRoute { cluster, upstream } = &start_with_managed_config(1);
     let _clients = start_clients(&cluster.nodes());
     // Denying requests may be the purpose of the change, so kctl only warns.
-    let stdout = set_header(cluster, "x-denies", &[]).ok();
+    let output = set_header(cluster, "x-denies", &[]);
+    let printed = format!("{}{}", output.stdout, output.stderr);
+    assert_eq!(printed.matches("undo: ").count(), 1, "{printed}");
+    let stdout = output.ok();
     assert!(stdout.starts_with('▲'), "{stdout}");
     assert!(stdout.contains("were 4xx"), "{stdout}");
-    assert!(stdout.contains("undo: kctl undo "), "{stdout}");
 
     let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
     assert!(stdout.starts_with('✔'), "{stdout}");

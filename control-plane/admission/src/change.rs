@@ -34,7 +34,8 @@ const MAX_NAMES_BYTES: usize = 16 << 10;
 pub struct ChangePlan {
     pub group: GroupName,
     pub change: Change,
-    /// One for each step of `change`. Those of `Abort` and `Revert` are empty.
+    /// One for each step of `change`. `Abort` has an empty request, and `Revert` at most the limit
+    /// of its watch.
     pub requests: Vec<v1::ChangeStepRequest>,
     /// For an undo: how many operations and revisions the undone change has.
     pub undone_parts: usize,

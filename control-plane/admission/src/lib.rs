@@ -17,6 +17,7 @@ pub mod configs;
 mod executables;
 pub mod hybrid;
 mod install;
+pub mod max_watch;
 pub mod migrations;
 mod order;
 mod ownership;

@@ -17,6 +17,8 @@ use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Purpose;
 
+use crate::max_watch;
+
 const DEFAULT_NODE_DEADLINE_MS: u64 = 300_000;
 /// A deadline or a bake beyond a day is a typing error.
 const MAX_DURATION_MS: u64 = 86_400_000;
@@ -38,6 +40,7 @@ pub(super) fn validate(
     // An install allows probes, so this checks only their number and form.
     parse_probes(OperationKind::Install, &requested.probes)?;
     parse_accepted(&requested.accept)?;
+    max_watch::validate(requested.max_watch_ms)?;
     Ok(policy)
 }
 
@@ -99,6 +102,7 @@ pub(super) fn resolve(
         },
         probes: parse_probes(kind, &policy.probes)?,
         accept: parse_accepted(&policy.accept)?,
+        max_watch_ms: max_watch::validate(policy.max_watch_ms)?,
         waves,
         // A `RolloutPolicy` has none of these. Admission sets them later where they apply.
         stop_after: None,

@@ -33,6 +33,8 @@ mod ephemeral;
 mod fixes;
 #[path = "core/maintenance.rs"]
 mod maintenance;
+#[path = "core/max_watch.rs"]
+mod max_watch;
 #[path = "core/people.rs"]
 mod people;
 #[path = "core/pods.rs"]

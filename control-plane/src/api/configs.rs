@@ -21,6 +21,7 @@ mod views;
 
 use kctl_admission::change::parse_intent;
 use kctl_admission::configs::accepts_denials;
+use kctl_admission::max_watch;
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
@@ -83,6 +84,7 @@ impl ConfigService for Api {
             dry_run: request.dry_run,
             approved_fingerprint: non_empty(request.fingerprint),
             check: choose_check(request.no_traffic_check),
+            max_watch_ms: max_watch::validate(request.max_watch_ms)?,
             accepts_denials: accepts_denials(&request.accept)?,
             intent: parse_intent(&request.intent)?,
             variable_values: request.variable_values,

@@ -4,6 +4,7 @@
 //! A *hold* keeps a node or a group from changing. A *window* is a time in which changes are
 //! allowed.
 
+use kctl_admission::max_watch;
 use kctl_core::state::Command;
 use kctl_core::state::access::Role;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, unknown_node};
@@ -120,6 +121,7 @@ fn parse_group_changes(request: &v1::SetGroupRequest) -> Result<Vec<GroupChange>
     changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
     changes.extend(parse_config_drift(&request.config_drift)?);
     changes.extend(parse_config_denials(&request.config_denials)?);
+    changes.extend(max_watch::parse_setting(request)?);
     for fields in &request.secret_fields {
         changes.push(parse_secret_fields(fields)?);
     }

@@ -17,6 +17,7 @@ pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
         pause_after: policy.pause_after.iter().copied().collect(),
         on_failure: policy.on_failure.into(),
         traffic_check: policy.traffic.into(),
+        max_watch_ms: policy.max_watch_ms,
         probes: policy.probes.iter().map(ToString::to_string).collect(),
         accept: policy
             .accept

@@ -236,6 +236,7 @@ impl ViewSources<'_> {
             shares_database: group.shares_database,
             configs: group.configs.newest().map_or(0, |revision| revision.count),
             config_drift: if group.configs.heal { "heal" } else { "report" }.into(),
+            max_watch_ms: group.max_watch_ms,
             config_denials: if group.configs.undoes_denials {
                 "undo"
             } else {

@@ -6,6 +6,8 @@ use clap::{Args, ValueEnum};
 
 use crate::complete;
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_shared::time::millis;
+use kctl_shared::traffic::LONGEST_WATCH_MS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {
@@ -161,6 +163,21 @@ pub struct WatchArgs {
     /// plugin is then not rehearsed either.
     #[arg(long, help_heading = "Rollout")]
     pub no_traffic_check: bool,
+    #[command(flatten)]
+    pub limit: WatchLimitArgs,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct WatchLimitArgs {
+    /// Limit each wait for traffic, from 0s to 10m; all checks stay on. Default: the group's
+    /// setting, or 30s.
+    #[arg(
+        long = "max-watch",
+        value_name = "DURATION",
+        value_parser = parse_max_watch,
+        help_heading = "Rollout"
+    )]
+    pub max_watch_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -238,6 +255,15 @@ pub fn value_name(value: Option<impl ValueEnum>) -> String {
         .and_then(|value| value.to_possible_value())
         .map(|value| value.get_name().to_owned())
         .unwrap_or_default()
+}
+
+/// Returns milliseconds.
+pub(super) fn parse_max_watch(text: &str) -> Result<u64, String> {
+    let ms = millis(parse_duration(text)?);
+    if ms > LONGEST_WATCH_MS {
+        return Err("the limit is at most 10m".to_owned());
+    }
+    Ok(ms)
 }
 
 /// `30s`, `5m`, `1h30m`, `250ms`.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, WatchArgs};
+use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, WatchArgs, WatchLimitArgs};
 use super::plugin::LintPolicyArgs;
 use super::rocks::RocksArgs;
 use crate::complete;
@@ -288,6 +288,8 @@ pub struct ConfigUndoArgs {
     pub to: Option<u32>,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
+    #[command(flatten)]
+    pub limit: WatchLimitArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

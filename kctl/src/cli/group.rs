@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
-use super::change::ImmediateArgs;
+use super::change::{ImmediateArgs, parse_max_watch};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -109,6 +109,18 @@ pub struct SetGroupArgs {
     /// What to do when a change of configurations turns a route's successes into 4xx.
     #[arg(long, value_enum, value_name = "ACTION", group = "what")]
     pub config_denials: Option<ConfigDenials>,
+    /// Limit each wait for traffic, from 0s to 10m, unless a change has its own --max-watch.
+    #[arg(
+        long = "max-watch",
+        value_name = "DURATION",
+        group = "what",
+        conflicts_with = "default_max_watch",
+        value_parser = parse_max_watch
+    )]
+    pub max_watch_ms: Option<u64>,
+    /// Limit each wait for traffic to 30s again.
+    #[arg(long, group = "what")]
+    pub default_max_watch: bool,
     /// Treat these fields of a plugin's configurations as secret; repeatable.
     ///
     /// Example: `my-auth=config.token,config.targets.*.key`. The fields replace the former ones of

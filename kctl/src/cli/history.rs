@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::change::FlowArgs;
+use super::change::{FlowArgs, WatchLimitArgs};
 use crate::complete;
 
 #[derive(Clone, Debug, Args)]
@@ -39,6 +39,8 @@ pub struct ChangeUndoArgs {
     /// no configurations of the plugin.
     #[arg(long)]
     pub configs_gone: bool,
+    #[command(flatten)]
+    pub limit: WatchLimitArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

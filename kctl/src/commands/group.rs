@@ -1,6 +1,9 @@
 //! `kctl group …`: lists groups, holds them, and changes settings such as maintenance windows.
 //! A group is the set of nodes that share one Kong configuration store.
 
+use std::time::Duration;
+
+use kctl_shared::level::Level;
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
@@ -24,6 +27,9 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome 
         GroupCommand::Hold(args) => set(ctx, hold(args, HoldChange::Hold)).await,
         GroupCommand::Unhold(args) => set(ctx, hold(args, HoldChange::Unhold)).await,
         GroupCommand::Set(args) => {
+            if args.max_watch_ms.is_some() || args.default_max_watch {
+                ctx.client.require_level(Level::SIX, "--max-watch").await?;
+            }
             let request = SetGroupRequest {
                 group: args.group,
                 windows: args.windows,
@@ -33,6 +39,8 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome 
                 own_config: read_flag_pair(args.own_config, args.no_own_config),
                 config_drift: value_name(args.config_drift),
                 config_denials: value_name(args.config_denials),
+                max_watch_ms: args.max_watch_ms,
+                default_max_watch: args.default_max_watch,
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
                 no_signers: args.no_signed_by,
@@ -88,7 +96,7 @@ fn table(groups: &[GroupView]) -> Table {
             describe_nodes(group),
             group.plugins.to_string(),
             describe_configs(group),
-            describe_when_changeable(group),
+            describe_changes(group),
             windows,
         ]
     };
@@ -127,6 +135,14 @@ fn describe_configs(group: &GroupView) -> String {
         format!("{configs}, in files")
     } else {
         configs
+    }
+}
+
+fn describe_changes(group: &GroupView) -> String {
+    let when = describe_when_changeable(group);
+    match group.max_watch_ms.map(Duration::from_millis) {
+        Some(limit) => format!("{when}, max watch: {}s", limit.as_secs_f64()),
+        None => when,
     }
 }
 

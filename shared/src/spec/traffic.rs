@@ -21,6 +21,8 @@ use crate::timeline::Timeline;
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
+/// The highest value of `--max-watch`. A longer wait is a bake.
+pub const LONGEST_WATCH_MS: u64 = 600_000;
 /// Requests within this many milliseconds count as one *burst*.
 pub const BURST_MS: u64 = 900;
 /// How many bursts make traffic regular. Fewer may come from a person who tries something.

@@ -30,7 +30,7 @@ use kctl_views::ViewSources;
 
 use super::rescue::is_harm_seen;
 use super::{ChangePlan, build_step};
-use crate::request;
+use crate::{max_watch, request};
 
 /// The value of `UndoChangeRequest::id` for the newest change.
 const NEWEST: u32 = 0;
@@ -43,6 +43,7 @@ pub fn plan_undo(
 ) -> Result<ChangePlan, Fault> {
     let state = sources.state;
     let name = request::parse_group(&request.group)?;
+    max_watch::validate(request.max_watch_ms)?;
     let key = build_key(state.groups.get(&name), request)?;
     let change = Change::new(
         ChangeKind::Undo,
@@ -270,7 +271,15 @@ impl<'a> Planner<'a> {
                 plugins,
             )
         };
-        plan.add_step(step, v1::ChangeStepRequest::default());
+        let configs = self.request.max_watch_ms.map(|ms| v1::ConfigStepRequest {
+            max_watch_ms: Some(ms),
+            ..Default::default()
+        });
+        let requests = v1::ChangeStepRequest {
+            configs,
+            ..Default::default()
+        };
+        plan.add_step(step, requests);
         Ok(())
     }
 

@@ -71,6 +71,7 @@ impl Command {
             Self::SetConfigs { revision, .. } if revision.edits.is_some() => Level::SIX,
             Self::SetConfigs { revision, .. } => match &revision.watch {
                 None => Level::TWO,
+                Some(watch) if watch.max_watch_ms.is_some() => Level::SIX,
                 Some(watch) if watch.scopes.is_empty() => Level::FOUR,
                 Some(_) => Level::FIVE,
             },
@@ -156,7 +157,7 @@ fn level_of_operation(operation: &Operation) -> Level {
         || policy.accept.contains(&Accepted::Open);
     // For example a fix or an undo, instead of an ordinary change.
     let has_special_purpose = !policy.purpose.is_change();
-    if operation.migrations.is_some() {
+    if operation.migrations.is_some() || policy.max_watch_ms.is_some() {
         Level::SIX
     } else if has_special_purpose || involves_rehearsal || policy.drops_values {
         Level::FIVE
@@ -194,7 +195,7 @@ fn level_of_group_change(change: &GroupChange) -> Level {
         | GroupChange::ConfigsInFiles(_)
         | GroupChange::SecretFields { .. }
         | GroupChange::Signers(_) => Level::TWO,
-        GroupChange::UndoDenials(_) => Level::SIX,
+        GroupChange::UndoDenials(_) | GroupChange::MaxWatch(_) => Level::SIX,
     }
 }
 

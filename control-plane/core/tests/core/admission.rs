@@ -98,6 +98,7 @@ impl Request<'_> {
             pause_after: to_strings(&policy.pause_after),
             on_failure: policy.on_failure.to_string(),
             no_traffic_check: policy.traffic == TrafficCheck::Off,
+            max_watch_ms: policy.max_watch_ms,
             accept: to_strings(&policy.accept),
             ..Default::default()
         }

@@ -74,7 +74,9 @@ impl Api {
             .with_state(|state| list_freed_plugins(state, plan));
         let mut steps = Vec::new();
         for (index, requests) in plan.requests.iter().enumerate() {
-            if let Some(configs) = &requests.configs {
+            if let Some(configs) = &requests.configs
+                && change.steps[index].kind == ChangeStepKind::Configure
+            {
                 validate_config_step(configs)?;
             }
             let mut requests = requests.clone();
@@ -110,7 +112,11 @@ impl Api {
         }
         match step.kind {
             ChangeStepKind::Abort => self.abort_undone_change(group, change, step).await,
-            ChangeStepKind::Revert => self.write_revert(group, change).await,
+            ChangeStepKind::Revert => {
+                let requests = self.load_next_requests(group, change).await?;
+                let max_watch_ms = requests.configs.and_then(|configs| configs.max_watch_ms);
+                self.write_revert(group, change, max_watch_ms).await
+            }
             ChangeStepKind::Configure => {
                 let requests = self.load_next_requests(group, change).await?;
                 self.write_config_step(group, change, requests.configs.unwrap_or_default())

@@ -55,6 +55,8 @@ pub(super) struct ConfigUpdate {
     pub base: Option<u32>,
     /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,
+    /// Limits the wait for traffic, in place of the group's setting.
+    pub max_watch_ms: Option<u64>,
     /// The user intends routes to deny requests that they have served.
     pub accepts_denials: bool,
     /// This and the next two are as in [`ConfigRevision`].
@@ -78,6 +80,7 @@ impl ConfigUpdate {
             approved_fingerprint: None,
             base: None,
             check: TrafficCheck::Enforce,
+            max_watch_ms: None,
             accepts_denials: false,
             reverts: None,
             is_rescue: false,
@@ -294,6 +297,8 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
     }
     let mut watch = RevisionWatch {
         check: update.check,
+        // Below feature level 6, the leader rejects a revision with a limit.
+        max_watch_ms: update.max_watch_ms,
         ..RevisionWatch::default()
     };
     if level >= Level::FIVE {

@@ -84,12 +84,14 @@ impl Api {
         &self,
         group: &GroupName,
         undo: &Change,
+        max_watch_ms: Option<u64>,
     ) -> Result<(), Fault> {
         let Some(PlannedRevert { mut update, .. }) =
             self.build_revert(group, undo, undo.started).await?
         else {
             return Ok(());
         };
+        update.max_watch_ms = max_watch_ms;
         let comparison = self.apply_without_orphans(&mut update).await?;
         ensure_no_problem(&comparison, &update.request.entries)
     }

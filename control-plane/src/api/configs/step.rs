@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::step_id;
 use kctl_admission::configs::accepts_denials;
+use kctl_admission::max_watch;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
 use kctl_core::state::changes::effects::{self, Part};
@@ -27,6 +28,7 @@ use crate::api::Api;
 /// Checks what needs no Kong: the plugins may not be installed yet.
 pub(in crate::api) fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
     accepts_denials(&step.accept)?;
+    max_watch::validate(step.max_watch_ms)?;
     parse_step(step).map(drop)
 }
 
@@ -113,6 +115,7 @@ impl Api {
         let update = ConfigUpdate {
             base: Some(base),
             check: choose_check(step.no_traffic_check),
+            max_watch_ms: step.max_watch_ms,
             accepts_denials: accepts_denials(&step.accept)?,
             variable_values: step.variable_values.clone(),
             ..build_update(group, change, change.started, request)

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::change::is_harm_seen;
+use kctl_admission::max_watch;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::effects::{self, Part, has_ended_harm};
 use kctl_core::state::configs::is_outdated;
@@ -69,6 +70,7 @@ impl Api {
             // If traffic suffers after an undo, only report that. A rollback would bring back the
             // configurations that the user wants to get rid of.
             check: TrafficCheck::Report,
+            max_watch_ms: max_watch::validate(request.max_watch_ms)?,
             ..ConfigUpdate::new(group, restore, key)
         })
     }

@@ -152,6 +152,7 @@ impl Api {
             request_id: uuid::Uuid::new_v4().to_string(),
             reason: format!("revision {revision} did harm: {}", harm.code),
             dry_run: false,
+            max_watch_ms: None,
         };
         let update = self.build_undo(&request).await?;
         let update = ConfigUpdate {

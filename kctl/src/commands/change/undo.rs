@@ -37,6 +37,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
         force_config: args.force_config,
         force_migrations: args.force_migrations,
         configs_gone: args.configs_gone,
+        max_watch_ms: args.limit.max_watch_ms,
     };
     if !needs_confirmation(&args) {
         return show_and_finish(ctx, send(ctx, request, flow).await?, flow).await;

@@ -201,10 +201,11 @@ async fn apply_only_configs(
 }
 
 fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
-    // Only these two options also apply to configurations.
+    // Only these options also apply to configurations.
     let watch = args.plugins.rollout.watch;
     let plain_policy = RolloutPolicy {
         no_traffic_check: watch.no_traffic_check,
+        max_watch_ms: watch.limit.max_watch_ms,
         accept: configs::list_accepted(&args.plugins.rollout),
         ..RolloutPolicy::default()
     };

@@ -22,6 +22,7 @@ use super::show::{
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::change::read_max_watch;
 use crate::fail::Outcome;
 use crate::output::replace_controls;
 use crate::progress::show_warnings;
@@ -91,6 +92,7 @@ async fn apply_request(
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         no_traffic_check: watch.check.no_traffic_check,
+        max_watch_ms: read_max_watch(ctx, watch.check.limit).await?,
         accept: watch.accept,
         ..ApplyConfigsRequest::default()
     };

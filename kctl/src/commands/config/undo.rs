@@ -7,7 +7,7 @@ use super::report::DiffOutput;
 use crate::cli::ConfigUndoArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::choose_request_id;
+use crate::commands::plugin::change::{choose_request_id, read_max_watch};
 use crate::fail::Outcome;
 use crate::progress::{show_plan, show_warnings};
 
@@ -18,6 +18,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
         request_id: choose_request_id(&args.flow.request_id)?,
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
+        max_watch_ms: read_max_watch(ctx, args.limit).await?,
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);

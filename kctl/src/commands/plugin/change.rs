@@ -15,7 +15,7 @@ use kctl_shared::proto::v1::{
 use kctl_shared::time::millis;
 
 use super::summary::{describe_stopped_removal, indent_note};
-use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, value_name};
+use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
@@ -82,6 +82,7 @@ pub(crate) async fn build_policy(
     // Zero and the empty string mean that an option was not given, so the leader's default applies.
     Ok(RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
+        max_watch_ms: read_max_watch(ctx, args.watch.limit).await?,
         accept: args
             .accept
             .iter()
@@ -99,6 +100,20 @@ pub(crate) async fn build_policy(
         pause_after: args.pause_after.clone(),
         on_failure: value_name(args.on_failure),
     })
+}
+
+/// Returns `--max-watch` in milliseconds.
+///
+/// # Errors
+/// `FEATURE_LEVEL` if an older leader would ignore the option.
+pub(crate) async fn read_max_watch(
+    ctx: &CommandContext,
+    args: WatchLimitArgs,
+) -> Result<Option<u64>, Fault> {
+    if args.max_watch_ms.is_some() {
+        ctx.client.require_level(Level::SIX, "--max-watch").await?;
+    }
+    Ok(args.max_watch_ms)
 }
 
 /// Validates `--request-id`, or generates an id. The leader recognises a retry by it.

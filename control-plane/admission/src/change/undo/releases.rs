@@ -92,6 +92,7 @@ impl<'a> Planner<'a> {
             target: Some(self.build_target(operation)),
             force_config: self.request.force_config || operation.force_config,
             force_migrations: self.request.force_migrations,
+            policy: Some(self.build_policy()),
             ..Default::default()
         })
     }
@@ -141,8 +142,16 @@ impl<'a> Planner<'a> {
             plugin: plugin.to_string(),
             target: Some(self.build_target(operation)),
             configs_gone: self.request.configs_gone,
+            policy: Some(self.build_policy()),
             ..Default::default()
         })
+    }
+
+    fn build_policy(&self) -> v1::RolloutPolicy {
+        v1::RolloutPolicy {
+            max_watch_ms: self.request.max_watch_ms,
+            ..Default::default()
+        }
     }
 
     /// The nodes that have the plugin now, or had it before its removal.

@@ -81,6 +81,7 @@ pub(in crate::state) fn is_already_applied_to_group(
         },
         GroupChange::Signers(keys) => record.signers == *keys,
         GroupChange::UndoDenials(undoes) => record.configs.undoes_denials == *undoes,
+        GroupChange::MaxWatch(ms) => record.max_watch_ms == *ms,
     })
 }
 
@@ -119,6 +120,7 @@ fn store_setting(
         }
         GroupChange::Signers(keys) => group.signers = keys,
         GroupChange::UndoDenials(undoes) => group.configs.undoes_denials = undoes,
+        GroupChange::MaxWatch(ms) => group.max_watch_ms = ms,
     }
     Ok(())
 }

@@ -164,6 +164,9 @@ pub struct RevisionWatch {
     /// A person has said that denials are intended, before or after the watch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_denials: bool,
+    /// Limits each wait for traffic, in place of the group's setting. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_watch_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -80,6 +80,8 @@ pub enum GroupChange {
     Signers(BTreeSet<String>),
     /// Whether the leader undoes a revision of configurations that turns successes into denials.
     UndoDenials(bool),
+    /// Limits each wait for traffic, in milliseconds; `None`: the default.
+    MaxWatch(Option<u64>),
 }
 
 impl NodeChange {
@@ -123,6 +125,7 @@ impl GroupChange {
             Self::SecretFields { .. } => "group.secret-fields",
             Self::Signers(_) => "group.signed-by",
             Self::UndoDenials(_) => "group.config-denials",
+            Self::MaxWatch(_) => "group.max-watch",
         }
     }
 
@@ -142,6 +145,8 @@ impl GroupChange {
                 format!("{plugin}: {}", join_with_commas(paths))
             }
             Self::Signers(keys) => join_with_commas(keys),
+            Self::MaxWatch(Some(ms)) => format!("{ms} ms"),
+            Self::MaxWatch(None) => "default".into(),
         }
     }
 }

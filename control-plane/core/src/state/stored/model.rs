@@ -170,6 +170,9 @@ pub struct Group {
     /// What the latest commands did, oldest first. From feature level 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
+    /// Limits each wait for traffic, unless a change has its own limit. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_watch_ms: Option<u64>,
 }
 
 impl Group {

@@ -20,6 +20,7 @@ pub(super) fn build_request(
         configs: Some(files.request.clone()),
         variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
+        max_watch_ms: rollout.watch.limit.max_watch_ms,
         ..ApplyConfigsRequest::default()
     };
     if let Some(intent) = intent {

@@ -148,6 +148,7 @@ pub(super) fn build_unreviewed(files: &Files, rollout: &RolloutArgs) -> ConfigSt
         configs: Some(files.request.clone()),
         variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
+        max_watch_ms: rollout.watch.limit.max_watch_ms,
         accept: list_accepted(rollout),
         planned: files.request.configs.iter().map(announce).collect(),
         ..ConfigStepRequest::default()

@@ -378,7 +378,30 @@ impl User {
 
     /// Runs kctl, records its command line and output, and checks its exit code.
     fn kctl(&mut self, args: &[&str], expected_code: i32) {
-        self.kctl_at_once(&[args, &["--timeout", TIMEOUT]].concat(), expected_code);
+        let limit = self.choose_max_watch(args, expected_code);
+        self.kctl_at_once(
+            &[args, limit, &["--timeout", TIMEOUT]].concat(),
+            expected_code,
+        );
+    }
+
+    /// Limits the watch of some healthy changes. The model's state decides, so that a script replays
+    /// without its seed.
+    fn choose_max_watch(&self, args: &[&str], expected_code: i32) -> &'static [&'static str] {
+        let has_option = matches!(
+            args,
+            ["apply" | "undo", ..]
+                | ["plugin", "install" | "remove" | "undo", ..]
+                | ["config", "set" | "delete" | "undo", ..]
+        );
+        if !has_option || expected_code != SUCCESS {
+            return &[];
+        }
+        match self.model.changes.len() % 4 {
+            1 => &["--max-watch", "2s"],
+            3 => &["--max-watch", "0s"],
+            _ => &[],
+        }
     }
 
     /// The same for a command that waits for no operation, and so has no `--timeout`.

@@ -67,6 +67,9 @@ pub struct Policy {
     /// level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops_values: bool,
+    /// Limits each wait for traffic, in place of the group's setting. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_watch_ms: Option<u64>,
 }
 
 impl Policy {

@@ -1,0 +1,30 @@
+//! Validates the limit on a change's waits for traffic, as an option and as a group's setting.
+
+use kctl_core::state::maintenance::GroupChange;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1;
+use kctl_shared::traffic::LONGEST_WATCH_MS;
+
+/// Returns a valid limit unchanged.
+pub fn validate(max_watch_ms: Option<u64>) -> Result<Option<u64>, Fault> {
+    if max_watch_ms.is_some_and(|ms| ms > LONGEST_WATCH_MS) {
+        return Err(
+            Fault::new(Code::INVALID_ROLLOUT, "--max-watch is at most 10m")
+                .hint("to watch a release for longer, use --bake"),
+        );
+    }
+    Ok(max_watch_ms)
+}
+
+/// Returns `None` if the request leaves the setting unchanged.
+pub fn parse_setting(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, Fault> {
+    match (validate(request.max_watch_ms)?, request.default_max_watch) {
+        (None, false) => Ok(None),
+        (Some(_), true) => {
+            let message = "--max-watch and --default-max-watch exclude each other";
+            Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"))
+        }
+        (limit, _) => Ok(Some(GroupChange::MaxWatch(limit))),
+    }
+}

@@ -11,6 +11,7 @@ mod lines;
 mod traffic;
 pub mod verdict;
 mod waits;
+mod watch;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -36,6 +37,8 @@ use batch::BatchLines;
 use lines::Lines;
 pub use traffic::render_traffic_table;
 pub use waits::{WaitThrottle, is_ordinary};
+pub use watch::LimitHint;
+use watch::is_part_of_watch;
 
 /// How often to check whether a wait has become long enough to print, while no update arrives.
 const TICK: Duration = Duration::from_millis(500);
@@ -211,6 +214,7 @@ async fn watch(
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
     let mut shown_findings = Vec::new();
+    let mut limit_hint = LimitHint::default();
     loop {
         let request = GetOperationRequest { id: id.to_owned() };
         let mut stream = client.unary(OperationApi::watch, request).await?;
@@ -219,6 +223,7 @@ async fn watch(
             let Ok(message) = tokio::time::timeout(TICK, stream.message()).await else {
                 if let Some(view) = &last_view {
                     display.show_long_waits(view, &label);
+                    display.show_limit_hint(view, &mut limit_hint);
                 }
                 continue;
             };
@@ -229,6 +234,7 @@ async fn watch(
 
             adapt_wait_messages(&mut view);
             display.update(&view, &label);
+            display.show_limit_hint(&view, &mut limit_hint);
             display.print_new_findings(&view, &label, &mut shown_findings);
             if until(&view) {
                 display.finish();
@@ -296,6 +302,17 @@ impl ProgressMode<'_> {
         }
     }
 
+    fn show_limit_hint(&self, view: &OperationView, hint: &mut LimitHint) {
+        let Some(text) = hint.take_if_due(&view.waiting_on) else {
+            return;
+        };
+        match self {
+            Self::Bars(bars) => bars.print_above(|| eprintln!("{text}")),
+            Self::Lines(_) | Self::Batch(_) => eprintln!("{text}"),
+            Self::Json | Self::Nothing => {}
+        }
+    }
+
     fn print_new_findings(
         &self,
         view: &OperationView,
@@ -350,6 +367,9 @@ fn describe_wait(wait: &WaitingOn, other_nodes: usize) -> String {
         message,
         ..
     } = wait;
+    if is_part_of_watch(wait) {
+        return format!("… {message}");
+    }
     let subject = if node.is_empty() {
         String::new()
     } else {

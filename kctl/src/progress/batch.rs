@@ -19,6 +19,7 @@ use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
 
 use super::lines::{describe_result, take_traffic_table};
+use super::watch::is_part_of_watch;
 use super::{WaitThrottle, describe_wait, is_done, is_ordinary};
 use crate::output::{group_by_key, is_many, merge_facts};
 
@@ -143,7 +144,10 @@ impl BatchLines {
                 // This only waits for another operation, which prints the real reason.
                 continue;
             }
-            if is_ordinary(&code) {
+            if waits.iter().copied().any(is_part_of_watch) {
+                waits.retain(|wait| self.throttle.should_print_update(&stage, wait));
+                lines.extend(describe_waits(plugin, &waits));
+            } else if is_ordinary(&code) {
                 if self.throttle.should_print(&stage, &code, ANY_NODE) {
                     lines.extend(describe_waits(plugin, &waits));
                 }

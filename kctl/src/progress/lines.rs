@@ -142,10 +142,7 @@ mod tests {
     fn a_step_gets_one_line_when_it_ends() {
         let mut lines = Lines::new(None);
         for status in ["linking", "reloading", "verified"] {
-            let view = enable_operation(
-                status,
-                &[(Code::IN_PROGRESS, "a"), (Code::WATCHING_TRAFFIC, "a")],
-            );
+            let view = enable_operation(status, &[(Code::IN_PROGRESS, "a"), (Code::SCANNING, "a")]);
             assert_eq!(lines.take_new_lines(&view), [""; 0]);
         }
 
@@ -159,6 +156,22 @@ mod tests {
             ["enable wave 1  1/1 node runs it"]
         );
         assert_eq!(lines.take_new_lines(&view), [""; 0]);
+    }
+
+    #[test]
+    fn a_watch_is_printed_at_once_and_again_when_it_is_extended() {
+        let mut lines = Lines::new(None);
+        for (reason, start, text, expected) in [
+            (Code::PROPAGATION, 1, "workers", "… it is workers"),
+            (Code::WATCHING_TRAFFIC, 1, "x and y", "… it is x and y"),
+            (Code::WATCHING_TRAFFIC, 1, "y", ""),
+            (Code::WATCHING_TRAFFIC, 2, "unusual", "… it is unusual"),
+            (Code::WATCHING_TRAFFIC, 3, "unusual", ""),
+        ] {
+            let mut view = enable_operation(text, &[(reason, "a")]);
+            view.waiting_on[0].since.get_or_insert_default().seconds = start;
+            assert_eq!(lines.take_new_lines(&view).concat(), expected);
+        }
     }
 
     #[test]

@@ -3,14 +3,18 @@
 //! An *ordinary* wait is part of every healthy change, and is printed only after a long silence.
 //! Any other wait is an *obstacle*, such as a held node, and is printed at once. Each is printed
 //! once per `stage`, a text by which the caller names how far its work is.
+//!
+//! The waits of a [watch](super::watch) are ordinary, but printed at once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::WaitingOn;
 use tokio::time::Instant;
+
+use super::watch::{WatchLines, is_part_of_watch};
 
 /// How long a log stays silent before it says which ordinary work is in progress.
 const MAX_SILENCE: Duration = Duration::from_secs(20);
@@ -23,6 +27,7 @@ pub struct WaitThrottle {
     /// Each with the name of its node.
     printed_obstacles: BTreeSet<(WaitKey, String)>,
     printed_messages: BTreeSet<(WaitKey, String)>,
+    watches: BTreeMap<WaitKey, WatchLines>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +55,7 @@ impl WaitThrottle {
             printed_ordinary_waits: BTreeSet::new(),
             printed_obstacles: BTreeSet::new(),
             printed_messages: BTreeSet::new(),
+            watches: BTreeMap::new(),
         }
     }
 
@@ -88,6 +94,9 @@ impl WaitThrottle {
     pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
         let reason = Code::parse(&wait.reason);
         let key = WaitKey::new(stage, &reason);
+        if is_part_of_watch(wait) {
+            return self.watches.entry(key).or_default().should_print(wait);
+        }
         if self.printed_ordinary_waits.contains(&key) {
             let is_new_message = self.record_message(key, &wait.message);
             // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.

@@ -25,7 +25,7 @@ use crate::client::{ChangeApi, ConfigApi};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, plain_note};
-use crate::progress::{WaitThrottle, show_warnings};
+use crate::progress::{LimitHint, WaitThrottle, show_warnings};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -155,6 +155,7 @@ async fn wait_for_newest_revision(
     let mut progress = WaitPrinter {
         style: flow.progress,
         throttle: WaitThrottle::without_bars(flow.timeout),
+        limit_hint: LimitHint::default(),
         last_message: String::new(),
     };
 
@@ -192,6 +193,7 @@ async fn wait_for_newest_revision(
 struct WaitPrinter {
     style: ProgressStyle,
     throttle: WaitThrottle,
+    limit_hint: LimitHint,
     last_message: String,
 }
 
@@ -209,10 +211,13 @@ impl WaitPrinter {
             ProgressStyle::Json if wait.message != self.last_message => {
                 eprintln!("{}", serde_json::to_string(revision).unwrap_or_default())
             }
-            ProgressStyle::Auto | ProgressStyle::Plain
-                if self.throttle.should_print_update(only_stage, wait) =>
-            {
-                note!("… {}", wait.message)
+            ProgressStyle::Auto | ProgressStyle::Plain => {
+                if self.throttle.should_print_update(only_stage, wait) {
+                    note!("… {}", wait.message);
+                }
+                if let Some(hint) = self.limit_hint.take_if_due(revision.waiting.as_slice()) {
+                    eprintln!("{hint}");
+                }
             }
             _ => {}
         }

@@ -25,7 +25,9 @@ use indicatif::MultiProgress;
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{NodeResult, Phase};
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
+use kctl_shared::proto::v1::{
+    GetOperationRequest, OperationAccepted, OperationView, StepView, WaitingOn,
+};
 use kctl_shared::rehearsal_text;
 
 use crate::cli::ProgressStyle;
@@ -83,6 +85,28 @@ pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item 
         } else {
             warn([warning]);
         }
+    }
+}
+
+/// Prints the leader's note on the access logs, unless it is empty. It holds for all steps of a
+/// command, so only the first is printed.
+pub fn show_log_note(style: ProgressStyle, text: &str) {
+    static WAS_SHOWN: AtomicBool = AtomicBool::new(false);
+    if text.is_empty() || WAS_SHOWN.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    if matches!(style, ProgressStyle::Json) {
+        eprintln!("{}", serde_json::json!({"note": adapt_suggestions(text)}));
+    } else {
+        note!("note: {text}");
+    }
+}
+
+/// Prints the warnings and the note that came with the leader's answers.
+pub fn show_remarks(style: ProgressStyle, answers: &[OperationAccepted]) {
+    for answer in answers {
+        show_warnings(style, &answer.warnings);
+        show_log_note(style, &answer.log_note);
     }
 }
 

@@ -326,6 +326,7 @@ pub(super) fn started_response(
         preview: None,
         note,
         warnings: sources.warnings(operation),
+        log_note: sources.describe_log_gap(operation),
     })
 }
 
@@ -343,6 +344,7 @@ pub(super) fn planned_response(
         preview: None,
         note,
         warnings: sources.warnings(operation),
+        log_note: sources.describe_log_gap(operation),
     }
 }
 

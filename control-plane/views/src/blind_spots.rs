@@ -1,5 +1,6 @@
 //! Shows what agents cannot see of Kong's requests. kctl judges a change by its effect on requests,
-//! so it warns before a change on such nodes. The view of each node lists the same gaps.
+//! so it warns before a change on such nodes. A minor gap gets only a note. The view of each node
+//! lists the same gaps.
 //!
 //! A *blind spot* is a property of requests that an agent cannot see, such as their status or their
 //! time. [`Unseen`] names it, and sorts the gravest first. Its *cause* is a text such as "the
@@ -29,18 +30,33 @@ struct Warning<'a> {
     affects_all_nodes: bool,
 }
 
+/// What a change says about blind spots before it begins.
+#[derive(Debug, Default)]
+pub struct BlindSpotTexts {
+    pub warnings: Vec<String>,
+    /// Empty unless all blind spots are minor.
+    pub note: String,
+}
+
 impl Warning<'_> {
-    fn describe(self) -> Option<String> {
-        if self.causes.is_empty() {
-            return None;
-        }
+    fn describe(self) -> BlindSpotTexts {
+        let mut texts = BlindSpotTexts::default();
+        let Some(gravest) = self.causes.keys().next().copied() else {
+            return texts;
+        };
         let place = if self.affects_all_nodes {
             String::new()
         } else {
             format!("{}: ", join_names(&self.nodes))
         };
         let unseen = blind_spots::describe(self.causes);
-        Some(format!("{place}{unseen}; to change that: kctl doctor"))
+        let text = format!("{place}{unseen}; to change that: kctl doctor");
+        if gravest.is_minor() {
+            texts.note = text;
+        } else {
+            texts.warnings.push(text);
+        }
+        texts
     }
 }
 
@@ -63,41 +79,44 @@ fn has_had_requests(report: &TrafficReport) -> bool {
 }
 
 impl<'a> ViewSources<'a> {
-    /// The warning for a change of the group's plugin configurations.
-    pub fn warn_of_blind_group(&self, group: &GroupName) -> Option<String> {
+    /// The texts for a change of the group's plugin configurations.
+    pub fn describe_blind_group(&self, group: &GroupName) -> BlindSpotTexts {
         self.draft_warning(self.list_serving_nodes(group))
             .describe()
     }
 
-    /// The warning for an operation that has yet to change `nodes`.
-    pub(super) fn warn_of_blind_nodes(
+    /// The texts for an operation that has yet to change `nodes`.
+    pub(super) fn describe_blind_nodes(
         &self,
         operation: &Operation,
         nodes: &'a BTreeSet<NodeId>,
-    ) -> Option<String> {
+    ) -> BlindSpotTexts {
         let policy = &operation.policy;
         // `rehearsal_only` marks a dry run.
         if policy.traffic == TrafficCheck::Off || policy.rehearsal_only {
-            return None;
+            return BlindSpotTexts::default();
         }
         // Such an operation cannot affect any request.
         if nodes.is_empty() || self.installs_unused_plugin(operation) {
-            return None;
+            return BlindSpotTexts::default();
         }
         // A removal deletes configurations, which affects the whole group.
         if operation.kind == OperationKind::Remove {
-            return self.warn_of_blind_group(&operation.group);
+            return self.describe_blind_group(&operation.group);
         }
 
         let warning = self.draft_warning(nodes);
         // A probe is a test request. It shows a status where the agent sees none of real requests.
         let needs_probe =
             warning.causes.contains_key(&Unseen::Statuses) && policy.probes.is_empty();
-        let mut text = warning.describe()?;
+        let mut texts = warning.describe();
         if needs_probe {
-            text += "; until then, check releases with --probe";
+            // A separate line, so that the warning equals that of the command's other steps.
+            texts
+                .warnings
+                .push("without status codes, check releases with --probe".to_owned());
         }
-        Some(text)
+        texts
     }
 
     /// Whether the operation installs a plugin that no Kong has a configuration for. An undo, and
@@ -152,9 +171,8 @@ fn draft_warnings_by_spot<'a>(
         let Some(&(gravest, _)) = spots.first() else {
             continue;
         };
-        // If all nodes are idle, missing hosts or times are too minor for a warning.
-        let matters_without_traffic = matches!(gravest, Unseen::Statuses | Unseen::Paths);
-        if has_traffic || matters_without_traffic {
+        // If all nodes are idle, a minor gap is not even worth a note.
+        if has_traffic || !gravest.is_minor() {
             let warning = warnings.entry(gravest).or_insert_with(|| Warning {
                 causes: spots.into_iter().collect(),
                 ..Warning::default()

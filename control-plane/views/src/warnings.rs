@@ -29,8 +29,14 @@ impl ViewSources<'_> {
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
         // A node is blind if its agent cannot see all that the check on traffic needs.
-        warnings.extend(self.warn_of_blind_nodes(operation, &nodes));
+        warnings.extend(self.describe_blind_nodes(operation, &nodes).warnings);
         warnings
+    }
+
+    /// Names a minor gap in the access logs of the operation's nodes; empty if there is none.
+    pub fn describe_log_gap(&self, operation: &Operation) -> String {
+        let nodes = list_awaited_nodes(operation);
+        self.describe_blind_nodes(operation, &nodes).note
     }
 
     /// Warns of nodes whose agents have stopped reporting, briefly (`Suspect`) or for long.

@@ -23,6 +23,11 @@ impl Unseen {
         }
     }
 
+    /// Whether kctl still judges the statuses on a change's routes.
+    pub fn is_minor(self) -> bool {
+        matches!(self, Self::Hosts | Self::Times)
+    }
+
     fn noun(self) -> &'static str {
         match self {
             Self::Statuses => "status codes",

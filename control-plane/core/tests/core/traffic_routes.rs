@@ -177,6 +177,11 @@ fn the_summary_claims_only_what_was_seen() {
             "route orders had steady requests before, and no answer since; ",
             true,
         ),
+        (
+            idle_route(),
+            "; kctl watches its 2 routes for 10 more minutes",
+            true,
+        ),
         (ambiguous, "cannot tell whether it applies to ", true),
     ] {
         let world = install(None, |_| vec![first_route.clone(), idle_route()]);

@@ -96,7 +96,8 @@ fn a_change_warns_once_of_the_blind_spots_that_matter() {
         *report_of(&mut world, n) = TrafficReport::default();
         report_of(&mut world, n).blind_spots.times = Some("no times".into());
     }
-    assert!(warnings(&world).is_empty(), "the group has no clients");
+    let note = |world: &World| world.sources().describe_log_gap(world.operation());
+    assert!(note(&world).is_empty(), "the group has no clients");
     let one_request = Slice {
         counts: Counts {
             requests: 1,
@@ -105,16 +106,17 @@ fn a_change_warns_once_of_the_blind_spots_that_matter() {
         ..Slice::default()
     };
     report_of(&mut world, 0).timeline.slices = vec![one_request, Slice::default()];
+    assert!(warnings(&world).is_empty());
     assert_eq!(
-        warnings(&world),
-        ["kctl does not see times by route (no times); to change that: kctl doctor"]
+        note(&world),
+        "kctl does not see times by route (no times); to change that: kctl doctor"
     );
     assert_eq!(attention(&world), usual_attention);
 
     report_of(&mut world, 1).blind_spots.statuses = Some("off".into());
-    let [warning] = warnings(&world).try_into().unwrap();
+    let [warning, advice] = warnings(&world).try_into().unwrap();
     assert!(warning.starts_with(&format!("{}: kctl does not see status codes", node(1))));
-    assert!(warning.ends_with("--probe"));
+    assert!(advice.ends_with("--probe"));
     let item = attention(&world).pop().unwrap();
     assert_eq!(item.code, "STATUSES_UNSEEN");
     assert!(!item.is_error());

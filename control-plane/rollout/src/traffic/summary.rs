@@ -7,6 +7,7 @@
 //! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
 //! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
 
+mod findings;
 mod measurements;
 mod routes;
 mod watches;
@@ -29,6 +30,7 @@ use super::verdict::finding::Harm;
 use crate::fleet::Fleet;
 use crate::older_releases;
 use crate::round::PlanningRound;
+use findings::Exposure;
 use measurements::{
     UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
     describe_unreadable_logs,
@@ -124,10 +126,14 @@ pub(super) fn describe_group_change(
         0 => format!("{requests}, {NO_LUA_ERRORS}"),
         errors => format!("{requests}, {}", count(errors, "uncaught error")),
     });
-    clauses.extend(describe_measurements(nodes, routes.as_ref()));
+    let exposure = routes
+        .as_ref()
+        .map_or(Exposure::Unknown, RouteCoverage::measure_exposure);
+    clauses.extend(describe_measurements(nodes, exposure));
     clauses.extend(describe_unknown_routes(nodes));
     clauses.extend(describe_unreadable_logs(&unreadable_logs));
     clauses.extend(describe_unmeasured(&unmeasured_nodes));
+    clauses.extend(routes.and_then(|routes| routes.describe_later_watch(state)));
     clauses.join("; ")
 }
 

@@ -77,6 +77,7 @@ impl ComparedRequest {
                 self.masked_fingerprint()
             },
             traffic_warnings: Vec::new(),
+            log_note: String::new(),
         }
     }
 }
@@ -100,10 +101,11 @@ impl Api {
         let mut view = compared.view();
         let would_change_kong = !view.changes.is_empty() && view.problems.is_empty();
         if would_change_kong && check != TrafficCheck::Off {
-            let warning = self
+            let texts = self
                 .publisher
-                .view(|sources| sources.warn_of_blind_group(&compared.group));
-            view.traffic_warnings.extend(warning);
+                .view(|sources| sources.describe_blind_group(&compared.group));
+            view.traffic_warnings = texts.warnings;
+            view.log_note = texts.note;
         }
         view
     }

@@ -68,10 +68,7 @@ pub(crate) async fn follow_operations(
     answers: &[OperationAccepted],
     flow: &FlowArgs,
 ) -> Outcome<Vec<OperationView>> {
-    progress::show_warnings(
-        flow.progress,
-        answers.iter().flat_map(|answer| &answer.warnings),
-    );
+    progress::show_remarks(flow.progress, answers);
     let plugins_and_ids: Vec<_> = answers
         .iter()
         .flat_map(|answer| &answer.operation)

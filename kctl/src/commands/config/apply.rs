@@ -38,7 +38,7 @@ use crate::commands::plugin::source::NewLock;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::note;
-use crate::progress::show_warnings;
+use crate::progress::{show_log_note, show_warnings};
 use crate::query::group_plugins;
 use results::{Layout, Results};
 pub(crate) use with_install::install_and_apply;
@@ -226,6 +226,7 @@ async fn execute(
     let Wanted { files, changes, .. } = wanted;
     let flow = &args.flow;
     show_warnings(flow.progress, &plan.report.warnings);
+    show_log_note(flow.progress, &plan.report.log_note);
     if flow.dry_run || !plan.report.problems.is_empty() {
         return results.show(plan.report);
     }

@@ -13,7 +13,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
-use crate::progress::{show_plan, show_warnings};
+use crate::progress::{show_log_note, show_plan, show_warnings};
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
@@ -56,6 +56,7 @@ pub(crate) async fn confirm_and_start(
         }
         let report = DiffOutput::new(comparison, files);
         show_warnings(flow.progress, &report.warnings);
+        show_log_note(flow.progress, &report.log_note);
         if flow.dry_run || !report.problems.is_empty() {
             return Ok(report);
         }
@@ -84,6 +85,7 @@ pub(crate) async fn confirm_and_start(
     };
     let report = DiffOutput::new(comparison, files);
     show_warnings(flow.progress, &report.warnings);
+    show_log_note(flow.progress, &report.log_note);
     // A command with files has shown its whole plan.
     if !wants_preview && files.is_none() && accepted.revision != follow::NO_NEW_REVISION {
         show_plan(flow.progress, &report.render_changes());
@@ -114,6 +116,7 @@ async fn compare_for_change(
     let mut comparison = compare(ctx, &apply.configs.clone().unwrap_or_default()).await?;
     if apply.no_traffic_check {
         comparison.traffic_warnings.clear();
+        comparison.log_note.clear();
     }
     Ok(comparison)
 }

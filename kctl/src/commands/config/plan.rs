@@ -131,6 +131,7 @@ fn trim_comparison(
     let policy = options.request.policy.as_ref();
     if policy.is_some_and(|policy| policy.no_traffic_check) {
         comparison.traffic_warnings.clear();
+        comparison.log_note.clear();
     }
 }
 

@@ -43,6 +43,9 @@ pub struct DiffOutput {
     pub problems: Vec<ProblemOutput>,
     /// What kctl cannot check, now or on traffic.
     pub warnings: Vec<String>,
+    /// A minor gap in the access logs. It holds for every change, so the text of a plan omits it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub log_note: String,
     pub unchanged: u32,
     /// Identifies the compared state of Kong; empty when nothing was compared.
     pub fingerprint: String,
@@ -85,6 +88,7 @@ impl DiffOutput {
                 .iter()
                 .map(|warning| adapt_suggestions(warning))
                 .collect(),
+            log_note: adapt_suggestions(&comparison.log_note),
             unchanged: comparison.unchanged,
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),

@@ -9,7 +9,7 @@ use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{choose_request_id, read_max_watch};
 use crate::fail::Outcome;
-use crate::progress::{show_plan, show_warnings};
+use crate::progress::{show_log_note, show_plan, show_warnings};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
@@ -23,6 +23,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
     show_warnings(args.flow.progress, &report.warnings);
+    show_log_note(args.flow.progress, &report.log_note);
     if accepted.revision != NO_NEW_REVISION {
         show_plan(args.flow.progress, &report.render_changes());
     }

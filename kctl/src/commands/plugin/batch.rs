@@ -53,11 +53,7 @@ pub(crate) async fn finish(
     describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
     describe_many: impl Fn(&[summary::Success<'_>]) -> String,
 ) -> Outcome {
-    let warnings = accepted
-        .operations
-        .iter()
-        .flat_map(|answer| &answer.warnings);
-    progress::show_warnings(flow.progress, warnings);
+    progress::show_remarks(flow.progress, &accepted.operations);
     if flow.dry_run {
         return print_plan(ctx, &accepted, plugins, describe_success);
     }

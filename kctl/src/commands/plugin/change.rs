@@ -155,7 +155,7 @@ pub(crate) async fn finish(
     name: &str,
     describe_success: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    progress::show_warnings(flow.progress, &accepted.warnings);
+    progress::show_remarks(flow.progress, std::slice::from_ref(&accepted));
     let Some(view) = &accepted.operation else {
         return ctx
             .printer
@@ -210,6 +210,9 @@ pub fn plan_to_json(plan: &OperationAccepted) -> serde_json::Value {
     if let Some(fields) = operation.as_object_mut() {
         let warnings = plan.warnings.iter().map(|text| adapt_suggestions(text));
         fields.insert("warnings".into(), warnings.collect());
+        if !plan.log_note.is_empty() {
+            fields.insert("log_note".into(), adapt_suggestions(&plan.log_note).into());
+        }
         if let Some(preview) = &plan.preview {
             fields.insert("preview".into(), serde_json::json!(preview));
         }

@@ -233,7 +233,9 @@ fn probes_check_a_quiet_route() {
     let output = install(&cluster, "1.1.0", guard, &probe);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.stdout.contains("no traffic seen; 2 probes passed"),
+        ["no traffic seen; ", "; 2 probes passed"]
+            .iter()
+            .all(|words| output.stdout.contains(words)),
         "{output:?}"
     );
     assert!(

@@ -136,9 +136,10 @@ fn a_release_that_harms_a_small_route_reaches_one_node() {
     }
 
     let stdout = upgrade(cluster, "3.0.0", CHECKS_KEY, &[]);
-    for words in [" requests on ", "no Lua errors", "$request_time"] {
+    for words in [" requests on ", "no Lua errors"] {
         assert_contains(&stdout, words);
     }
+    assert!(!stdout.contains("$request_time"), "{stdout}");
     let stdout = upgrade(cluster, "4.0.0", ACCEPTS_ALL, &["--accept", "open"]);
     assert!(!stdout.contains("served as before"), "{stdout}");
 }

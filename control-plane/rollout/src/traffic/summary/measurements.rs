@@ -5,7 +5,7 @@
 //! requests to tell. The *baseline* is the node's traffic before the change, and *answers* are the
 //! requests whose status code is known.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_names;
 use kctl_shared::name::NodeId;
@@ -13,35 +13,25 @@ use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::TrafficReport;
 
-use super::routes::{RouteCoverage, is_worth_reporting};
+use super::findings::{Exposure, ReportedFinding, select_findings};
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::later;
 use crate::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
 use crate::traffic::verdict::finding::Harm;
 
 /// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
-pub(super) fn describe_measurements(
-    nodes: &[JudgedNode<'_>],
-    routes: Option<&RouteCoverage<'_>>,
-) -> Vec<String> {
-    let mut clauses = Vec::new();
+pub(super) fn describe_measurements(nodes: &[JudgedNode<'_>], exposure: Exposure) -> Vec<String> {
+    let findings = select_findings(nodes, exposure);
+    let mut clauses: Vec<_> = findings.iter().map(ReportedFinding::describe).collect();
 
-    // The first node with a kind of harm stands for all others.
-    let mut reported_codes = BTreeSet::new();
-    for node in nodes {
-        for finding in &node.findings {
-            if is_worth_reporting(finding) && reported_codes.insert(finding.harm.code()) {
-                clauses.push(format!("on {} {}", node.traffic.node, finding.figures));
-            }
-        }
-    }
-
-    if !reported_codes.contains(&Harm::ServerErrors.code()) {
+    let reports_server_errors = findings
+        .iter()
+        .any(|reported| reported.finding.harm.code() == Harm::ServerErrors.code());
+    if !reports_server_errors && exposure.may_cause(Harm::ServerErrors) {
         clauses.extend(describe_server_errors_without_rise(nodes));
     }
     clauses.extend(nodes.iter().find_map(describe_memory_growth));
     clauses.extend(describe_gaps(nodes));
-    clauses.extend(routes.and_then(RouteCoverage::describe_missing_times));
     clauses
 }
 

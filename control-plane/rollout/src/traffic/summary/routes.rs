@@ -10,13 +10,13 @@
 use std::collections::BTreeMap;
 
 use kctl_core::state::model::ClusterState;
-use kctl_shared::attention::join_names;
+use kctl_shared::level::Level;
 use kctl_shared::plural::count;
 use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_shared::statistics::{Share, Significance};
 
+use super::findings::{Exposure, select_findings};
 use crate::traffic::judged_node::JudgedNode;
-use crate::traffic::verdict::finding::{Finding, Harm};
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes};
 
 /// The figures of all nodes that count by route.
@@ -32,15 +32,17 @@ pub(super) struct RouteCoverage<'a> {
     /// Some node has had requests without counting them by route.
     has_blind_node: bool,
     has_findings: bool,
+    /// Some finding needs more requests.
+    has_suspicion: bool,
     /// The routes that had steady requests before the change, with their names. If one of them has
     /// no answer since, its requests may hang: the access log shows only those that have ended.
     steady_routes: BTreeMap<RouteKey, &'a str>,
     /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
     pub may_lack_requests: bool,
-    /// Why an access log lacks the requests' hosts.
-    missing_hosts: Option<&'a str>,
-    /// Why an access log lacks the requests' durations.
-    missing_times: Option<&'a str>,
+    /// Some access log lacks the requests' hosts. A note before the change has said why.
+    lacks_hosts: bool,
+    /// The same for their durations.
+    lacks_times: bool,
 }
 
 struct VisitedRoute<'a> {
@@ -54,12 +56,16 @@ impl<'a> RouteCoverage<'a> {
     pub fn collect(state: &ClusterState, nodes: &[JudgedNode<'a>]) -> Option<Self> {
         let mut coverage = Self::default();
         for node in nodes {
-            coverage.has_findings |= node.findings.iter().any(is_worth_reporting);
             coverage.has_blind_node |= node.count_requests() > 0 && !node.counts_by_route();
             if let Some(routes) = node.routes {
                 coverage.add_node(state, node, routes);
             }
         }
+        let findings = select_findings(nodes, coverage.measure_exposure());
+        coverage.has_findings = !findings.is_empty();
+        coverage.has_suspicion = findings
+            .iter()
+            .any(|reported| reported.finding.is_suspected());
         (coverage.route_count > 0).then_some(coverage)
     }
 
@@ -81,8 +87,8 @@ impl<'a> RouteCoverage<'a> {
         }
 
         let blind_spots = &routes.report.blind_spots;
-        self.missing_hosts = self.missing_hosts.or(blind_spots.hosts.as_deref());
-        self.missing_times = self.missing_times.or(blind_spots.times.as_deref());
+        self.lacks_hosts |= blind_spots.hosts.is_some();
+        self.lacks_times |= blind_spots.times.is_some();
 
         self.add_visited_routes(state, node, routes);
     }
@@ -109,6 +115,31 @@ impl<'a> RouteCoverage<'a> {
             visited.before += routes.measure_past(*key, node.changed_at, &reverted);
             visited.since += since;
         }
+    }
+
+    pub fn measure_exposure(&self) -> Exposure {
+        if self.has_blind_node || self.may_lack_requests || self.omits_routes {
+            return Exposure::Unknown;
+        }
+        let mut counts = self.certain_total;
+        for route in self
+            .visited
+            .values()
+            .filter(|route| !route.label.is_certain)
+        {
+            counts += route.since;
+        }
+        Exposure::Routes(counts)
+    }
+
+    /// Says that the leader goes on judging the routes, if the watch has left something open.
+    pub fn describe_later_watch(&self, state: &ClusterState) -> Option<String> {
+        if state.feature_level < Level::SIX || self.has_blind_node {
+            return None;
+        }
+        let has_unvisited_route = self.visited.len() < self.route_count as usize;
+        (has_unvisited_route || self.has_suspicion)
+            .then(|| format!("kctl watches {} for 10 more minutes", self.name_routes()))
     }
 
     pub fn has_certain_requests(&self) -> bool {
@@ -164,9 +195,11 @@ impl<'a> RouteCoverage<'a> {
             return None;
         }
         let requests = count(requests, "request");
-        let cause = self
-            .missing_hosts
-            .unwrap_or("that depends on headers or consumers");
+        let cause = if self.lacks_hosts {
+            "that depends on hosts, headers or consumers"
+        } else {
+            "that depends on headers or consumers"
+        };
         Some(format!(
             "cannot tell whether it applies to {requests} ({cause})"
         ))
@@ -218,13 +251,15 @@ impl<'a> RouteCoverage<'a> {
             // Rare denials (401 and 403) may be missing by chance, or because the release lets
             // everybody in. So only state the numbers.
             format!(
-                "none denied ({} of {} before)",
+                "none denied ({} of {} before), too few to tell from chance",
                 before.denials,
                 before.answers()
             )
         } else if since.successes == 0 {
             // Such requests may have ended before they reached the plugin's work.
             "without a success, as before".to_owned()
+        } else if self.lacks_times && u64::from(since.timed) < since.answers() {
+            "served as before (by status)".to_owned()
         } else {
             "served as before".to_owned()
         })
@@ -246,24 +281,6 @@ impl<'a> RouteCoverage<'a> {
         has_risen(since.client_errors, before.client_errors)
             || has_risen(since.server_errors, before.server_errors)
     }
-
-    /// Names the routes on which a slow release would go unnoticed.
-    pub fn describe_missing_times(&self) -> Option<String> {
-        let cause = self.missing_times?;
-        let untimed = self
-            .visited
-            .values()
-            .filter(|route| u64::from(route.since.timed) < route.since.answers());
-        let mut names: Vec<_> = untimed.map(|route| route.label.name.as_str()).collect();
-        names.sort_unstable();
-        let routes = match names.len() {
-            0 => return None,
-            1 => format!("route {}", names[0]),
-            2 | 3 => format!("routes {}", join_names(&names)),
-            _ => "these routes".to_owned(),
-        };
-        Some(format!("time of {routes} not measured ({cause})"))
-    }
 }
 
 impl VisitedRoute<'_> {
@@ -279,13 +296,4 @@ impl VisitedRoute<'_> {
         let before = Share::new(self.before.successes.into(), self.before.answers());
         since.exceeds(before, DRASTIC, Significance::Strong)
     }
-}
-
-pub(super) fn is_worth_reporting(finding: &Finding) -> bool {
-    // A node is always slow in the first moments after a reload. So mention suspected slowness only
-    // if the leader would wait for more requests on a route because of it.
-    if finding.harm == Harm::Slowness && finding.is_suspected() {
-        return finding.awaits_route();
-    }
-    true
 }

@@ -15,6 +15,7 @@ use kctl_shared::plural::count;
 use kctl_shared::spec::KongRole;
 use kctl_shared::traffic::{LuaError, Watch};
 
+use super::findings::Exposure;
 use super::measurements::{
     UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
     describe_unreadable_logs,
@@ -116,12 +117,22 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
     clauses.extend(totals);
     clauses.extend(describe_timer_errors(&timer_errors));
     clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
-    clauses.extend(describe_measurements(&judged_nodes, routes.as_ref()));
+    let exposure = if is_plugin_in_use(round) {
+        routes
+            .as_ref()
+            .map_or(Exposure::Unknown, RouteCoverage::measure_exposure)
+    } else {
+        Exposure::Unused
+    };
+    clauses.extend(describe_measurements(&judged_nodes, exposure));
     clauses.extend(describe_unmeasured(&unmeasured_nodes));
     if !is_plugin_in_use(round) {
         return clauses;
     }
     clauses.extend(describe_unknown_routes(&judged_nodes));
+    if let Some(routes) = &routes {
+        clauses.extend(routes.describe_later_watch(round.state));
+    }
 
     let has_plugin_run = routes.is_some_and(|routes| routes.has_certain_requests());
     if !has_plugin_run && could_add_probe(round, &judged_nodes) {

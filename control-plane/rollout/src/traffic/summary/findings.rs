@@ -1,0 +1,87 @@
+//! Chooses the findings that a traffic summary mentions, and words each with its verdict.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use kctl_shared::routes::RouteCounts;
+
+use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
+
+/// Which of the nodes' requests can have run the change.
+#[derive(Clone, Copy)]
+pub(super) enum Exposure {
+    Unknown,
+    /// None, because the plugin has no configurations.
+    Unused,
+    /// Only the requests on the change's routes, which got these answers.
+    Routes(RouteCounts),
+}
+
+impl Exposure {
+    pub fn may_cause(self, harm: Harm) -> bool {
+        match (self, harm) {
+            // A plugin's timers run without any request.
+            (Self::Unknown, _) | (_, Harm::Crashes | Harm::Throws) => true,
+            (Self::Unused, _) => false,
+            (Self::Routes(counts), Harm::ServerErrors | Harm::UpstreamErrors) => {
+                counts.server_errors > 0
+            }
+            (Self::Routes(counts), Harm::Rejections) => counts.client_errors > 0,
+            (Self::Routes(counts), Harm::Admissions | Harm::Slowness) => counts.answers() > 0,
+        }
+    }
+}
+
+pub(super) struct ReportedFinding<'a> {
+    node: &'a str,
+    pub finding: &'a Finding,
+}
+
+/// The most certain finding of each kind of harm, which stands for all others.
+pub(super) fn select_findings<'a>(
+    nodes: &'a [JudgedNode<'_>],
+    exposure: Exposure,
+) -> Vec<ReportedFinding<'a>> {
+    let mut selected = Vec::new();
+    for node in nodes {
+        for finding in &node.findings {
+            if is_worth_reporting(finding, exposure) {
+                let node = node.traffic.node.as_str();
+                selected.push(ReportedFinding { node, finding });
+            }
+        }
+    }
+    selected.sort_by_key(|reported| (Reverse(reported.finding.certainty), reported.finding.harm));
+    let mut codes = BTreeSet::new();
+    selected.retain(|reported| codes.insert(reported.finding.harm.code()));
+    selected
+}
+
+fn is_worth_reporting(finding: &Finding, exposure: Exposure) -> bool {
+    // A node is always slow in the first moments after a reload. So mention suspected slowness only
+    // if the leader would wait for more requests on a route because of it.
+    if finding.harm == Harm::Slowness && finding.is_suspected() {
+        return finding.awaits_route();
+    }
+    finding.is_clear() || exposure.may_cause(finding.harm)
+}
+
+impl ReportedFinding<'_> {
+    /// The verdict comes first, so that chance is not read as harm.
+    pub fn describe(&self) -> String {
+        let verdict = match (self.finding.certainty, self.finding.harm) {
+            (Certainty::Clear, _) => "a clear difference",
+            (Certainty::Suspected, Harm::Crashes | Harm::Throws) => "too early to tell",
+            (Certainty::Suspected, _) => "too few requests to tell from chance",
+            (Certainty::Explained, Harm::Rejections) => {
+                "other nodes have it too, or as many requests succeed as before"
+            }
+            (Certainty::Explained, Harm::Admissions) => {
+                "other nodes have it too, or the change ends a lock-out"
+            }
+            (Certainty::Explained, _) => "other nodes have it too",
+        };
+        format!("{verdict}: on {} {}", self.node, self.finding.figures)
+    }
+}

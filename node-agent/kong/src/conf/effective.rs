@@ -52,13 +52,23 @@ struct InferredEnvironment {
     fingerprint: Option<u64>,
     /// Keys whose value in kong.conf is not the running one.
     overridden: BTreeSet<String>,
-    /// Settings come from variables, and the agent can see none of them.
-    hidden: bool,
+    /// The `variable_keys` of this master's first inference. A key that comes later is no sign of a
+    /// variable at Kong's start: `kong reload` keeps the value of a line that was deleted.
+    start_keys: Option<BTreeSet<String>>,
+    /// The settings that may come from Kong's start variables, if the agent can see none of those.
+    hidden: Vec<String>,
     /// nginx's files for the settings of `fingerprint`.
     rendered: NginxFiles,
 }
 
 impl InferredEnvironment {
+    fn set_variable_keys(&mut self, keys: BTreeSet<String>) {
+        if self.start_keys.is_none() {
+            self.start_keys = Some(keys.clone());
+        }
+        self.variable_keys = keys;
+    }
+
     /// A new master may have been started with other variables.
     fn reset_if_restarted(&mut self, master: Option<ProcessId>) {
         if self.master != master {
@@ -76,7 +86,7 @@ impl EnvironmentCache {
         self.inferred.lock().overridden.clone()
     }
 
-    /// Updates [`Self::is_hidden`]. `start_variables` is what the agent could read of the
+    /// Updates [`Self::hidden_keys`]. `start_variables` is what the agent could read of the
     /// environment that Kong was started in.
     pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
@@ -84,18 +94,26 @@ impl EnvironmentCache {
             .variable_keys
             .iter()
             .any(|key| start_variables.contains_key(&variable(key)));
+        if is_any_visible {
+            inferred.hidden.clear();
+            return;
+        }
         // A setting that `kong start` overwrites differs from kong.conf even without a variable.
-        let needs_variables = inferred
-            .variable_keys
+        let hidden = inferred
+            .start_keys
             .iter()
-            .any(|key| !SET_BY_START.contains(&key.as_str()));
-        inferred.hidden = needs_variables && !is_any_visible;
+            .flatten()
+            .filter(|key| inferred.variable_keys.contains(*key))
+            .filter(|key| !SET_BY_START.contains(&key.as_str()))
+            .cloned()
+            .collect();
+        inferred.hidden = hidden;
     }
 
-    /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of
-    /// them.
-    pub fn is_hidden(&self) -> bool {
-        self.inferred.lock().hidden
+    /// The settings that suggest start variables which the agent cannot see. KONG_PLUGINS may be
+    /// another such variable.
+    pub fn hidden_keys(&self) -> Vec<String> {
+        self.inferred.lock().hidden.clone()
     }
 
     /// nginx's files as the last [`Self::infer`] rendered them.
@@ -139,7 +157,7 @@ impl EnvironmentCache {
 
         let mut inferred = self.inferred.lock();
         inferred.overridden = find_overridden_keys(&keys, &conf, prepared);
-        inferred.variable_keys = keys;
+        inferred.set_variable_keys(keys);
         inferred.rendered = rendered;
         inferred.fingerprint = Some(fingerprint);
         Ok(environment)
@@ -198,13 +216,23 @@ fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
 mod tests {
     use super::*;
 
+    fn find_hidden(inferences: &[&[&str]]) -> Vec<String> {
+        let cache = EnvironmentCache::default();
+        for keys in inferences {
+            let keys = keys.iter().map(|key| (*key).to_owned()).collect();
+            cache.inferred.lock().set_variable_keys(keys);
+        }
+        cache.record_visibility(&Variables::default());
+        cache.hidden_keys()
+    }
+
     #[test]
     fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
-        let cache = EnvironmentCache::default();
-        for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
-            cache.inferred.lock().variable_keys.insert(key.into());
-            cache.record_visibility(&Variables::default());
-            assert_eq!(cache.is_hidden(), is_hidden, "{key}");
-        }
+        assert_eq!(find_hidden(&[&["pg_host", "pg_timeout"]]), ["pg_host"]);
+    }
+
+    #[test]
+    fn a_line_that_is_deleted_while_kong_runs_is_no_hidden_variable() {
+        assert!(find_hidden(&[&[], &["log_level"]]).is_empty());
     }
 }

@@ -4,7 +4,7 @@
 use kctl_agent_core::gateway::KongObservation;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_kong::process::{ProcessTree, start_command, supervised};
-use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::attention::{MAX_NAMED, join_names};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
@@ -64,16 +64,18 @@ impl Kong {
             return None;
         }
 
-        let (code, reason) = if self.installation.environment().is_hidden() {
-            (
-                Code::START_ENVIRONMENT_HIDDEN,
-                "Kong takes settings from variables that the agent cannot see; \
-                 if KONG_PLUGINS is one of them",
-            )
+        let hidden_keys = self.installation.environment().hidden_keys();
+        let (code, reason) = if !hidden_keys.is_empty() {
+            let reason = format!(
+                "Kong's {} did not come from today's kong.conf, but from an earlier line or from \
+                 variables that the agent cannot see; only if KONG_PLUGINS is such a variable",
+                join_names(&hidden_keys)
+            );
+            (Code::START_ENVIRONMENT_HIDDEN, reason)
         } else if self.notices.is_start_unseen() {
             (
                 Code::START_UNSEEN,
-                "kctl cannot see how Kong is started; if that sets KONG_PLUGINS",
+                "kctl cannot see how Kong is started; if that sets KONG_PLUGINS".to_owned(),
             )
         } else {
             return None;

@@ -41,7 +41,7 @@ impl WatchLines {
 }
 
 /// Names `--max-watch` once in a command, when a wait for requests has become long.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct LimitHint {
     waiting_since: Option<Instant>,
 }

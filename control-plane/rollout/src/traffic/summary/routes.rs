@@ -139,7 +139,7 @@ impl<'a> RouteCoverage<'a> {
         }
         let has_unvisited_route = self.visited.len() < self.route_count as usize;
         (has_unvisited_route || self.has_suspicion)
-            .then(|| format!("kctl watches {} for 10 more minutes", self.name_routes()))
+            .then(|| format!("still watching {} for 10 minutes", self.name_routes()))
     }
 
     pub fn has_certain_requests(&self) -> bool {

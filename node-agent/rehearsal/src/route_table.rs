@@ -23,6 +23,7 @@ mod grouping;
 mod index;
 mod inventory;
 mod keys;
+mod pools;
 mod rank;
 mod request;
 mod rule;

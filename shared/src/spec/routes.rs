@@ -22,9 +22,9 @@ pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
 pub use series::{MAX_SPANS, Series, Span};
 
-/// Most routes that a report lists for one change.
+/// Most routes that a report lists for one change, and most pools.
 pub const MAX_LISTED_ROUTES: usize = 64;
-/// A change waits at most this many milliseconds for requests on its routes.
+/// By default, a change waits at most this many milliseconds for requests on its routes.
 pub const ROUTE_WATCH_MS: u64 = 30_000;
 
 /// The changes in progress, each under a key that the leader chooses.
@@ -57,6 +57,18 @@ pub struct RouteSet {
     /// How many of Kong's routes it selects.
     pub route_count: u32,
     pub members: BTreeMap<RouteKey, RouteLabel>,
+    pub pools: BTreeMap<RouteKey, Pool>,
+}
+
+/// Two or more routes whose answers are also counted together, because they run the same code.
+///
+/// The routes of one configuration are a pool. If they differ in their other plugins, each set of
+/// plugins has a smaller pool too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pool {
+    /// Such as "service shop" or "routes like pay".
+    pub name: String,
+    pub members: Vec<RouteKey>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +79,9 @@ pub struct RouteLabel {
     pub is_ambiguous: bool,
     /// The change affects each of these requests. Otherwise it may affect any of them, or none.
     pub is_certain: bool,
+    /// Other routes have the same configuration and plugins, so their [`Pool`] speaks for it.
+    #[serde(default)]
+    pub is_pooled: bool,
 }
 
 /// The part of a traffic report that is about routes. It is empty unless a change is in progress.
@@ -88,7 +103,10 @@ pub struct WatchedRoutes {
     pub total: Series,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.
     pub listed: BTreeMap<RouteKey, RouteTraffic>,
-    /// More routes have had requests than are listed.
+    /// The same for each [`Pool`]. Their labels have only a name. Empty from agents before 0.5.0.
+    #[serde(default)]
+    pub pools: BTreeMap<RouteKey, RouteTraffic>,
+    /// More routes or pools have had requests than are listed.
     pub omits_routes: bool,
     /// The answers of an omitted route have clearly changed.
     pub omits_changes: bool,

@@ -15,8 +15,8 @@ fn route(name: &str, without_plugin: &[u16], with_plugin: &[u16]) -> Route {
     Route {
         label: RouteLabel {
             name: name.into(),
-            is_ambiguous: false,
             is_certain: true,
+            ..RouteLabel::default()
         },
         without_plugin: without_plugin.into(),
         with_plugin: with_plugin.into(),

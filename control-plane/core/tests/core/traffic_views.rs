@@ -34,12 +34,13 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
     // Route 1 has the fewest requests, and route 10 the most.
     let label = |key| RouteLabel {
         name: format!("r\u{1b}{key}"),
-        is_ambiguous: false,
         is_certain: key != 10,
+        ..RouteLabel::default()
     };
     let set = RouteSet {
         route_count: 13,
         members: (1..=13).map(|key| (key, label(key))).collect(),
+        ..RouteSet::default()
     };
     let watch_key = operation_key(world.operation());
     for n in 0..NODES {

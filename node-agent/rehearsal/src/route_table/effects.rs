@@ -4,7 +4,7 @@
 //! perhaps only for some consumers. The *selector* of a change lists scopes, or names a plugin and
 //! so means the scopes of all its configurations. A *watch* is the selector of a running change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use kctl_shared::routes::{RouteScope, RouteSelector, RouteWatches};
@@ -16,7 +16,7 @@ use crate::entities::{Kind, Query, Source, row};
 
 const STREAM_PROTOCOLS: [&str; 4] = ["tcp", "tls", "udp", "tls_passthrough"];
 
-/// The enabled configurations of the watched plugins.
+/// The enabled configurations of all plugins.
 #[derive(Debug, Default)]
 pub struct PluginScopes {
     by_plugin: BTreeMap<String, Vec<Config>>,
@@ -32,19 +32,13 @@ struct Config {
 }
 
 impl PluginScopes {
-    /// Reads nothing unless a watch names a plugin.
+    /// Reads nothing without a watch.
     ///
     /// # Errors
     /// Those of the source.
     pub async fn read(workspaces: &[impl Source], watches: &RouteWatches) -> Result<Self, Failure> {
         let mut scopes = Self::default();
-        for plugin in watches
-            .values()
-            .filter_map(|selector| selector.plugin.clone())
-        {
-            scopes.by_plugin.insert(plugin, Vec::new());
-        }
-        if scopes.by_plugin.is_empty() {
+        if watches.is_empty() {
             return Ok(scopes);
         }
         for (workspace, source) in workspaces.iter().enumerate() {
@@ -60,9 +54,8 @@ impl PluginScopes {
     fn add(&mut self, row: &Value, workspace: usize) {
         self.row_count += 1;
         let plugin = row["name"].as_str().unwrap_or_default();
-        if let Some(configs) = self.by_plugin.get_mut(plugin)
-            && row::is_enabled(row)
-        {
+        if row::is_enabled(row) {
+            let configs = self.by_plugin.entry(plugin.to_owned()).or_default();
             let parent = |field| row::parent(row, field).map(str::to_owned);
             configs.push(Config {
                 scope: RouteScope {
@@ -98,10 +91,8 @@ impl PluginScopes {
 }
 
 /// Which requests of a route a change affects. Stronger effects sort later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
-    #[default]
-    NoRequests,
     SomeConsumers,
     AllRequests,
 }
@@ -115,6 +106,8 @@ pub(super) struct Effects<'a> {
     http: BTreeMap<usize, ScopeIndex<'a>>,
     /// The same for TCP and UDP.
     stream: BTreeMap<usize, ScopeIndex<'a>>,
+    /// The plugins of all configurations, selected or not, by workspace and target.
+    plugins: BTreeMap<(usize, Target<'a>), BTreeSet<&'a str>>,
 }
 
 impl<'a> Effects<'a> {
@@ -133,10 +126,17 @@ impl<'a> Effects<'a> {
                 scopes.add(&config.scope);
             }
         }
+        for (plugin, configs) in &plugins.by_plugin {
+            for config in configs {
+                let place = (config.workspace, Target::of(&config.scope));
+                effects.plugins.entry(place).or_default().insert(plugin);
+            }
+        }
         effects
     }
 
-    pub fn on_route(&self, route: &Entry) -> Effect {
+    /// The strongest effect on the route, and the narrowest scope that has it.
+    pub fn on_route(&self, route: &Entry) -> Option<(Effect, Attachment)> {
         let by_workspace = if route.is_http {
             &self.http
         } else {
@@ -144,16 +144,59 @@ impl<'a> Effects<'a> {
         };
         let effect_of_plugin = by_workspace
             .get(&route.workspace)
-            .map_or(Effect::NoRequests, |scopes| scopes.strongest_effect(route));
+            .and_then(|scopes| scopes.strongest_effect(route));
         self.listed.strongest_effect(route).max(effect_of_plugin)
+    }
+
+    /// All plugins that are configured for the route.
+    pub fn list_plugins(&self, route: &'a Entry) -> BTreeSet<(&'a str, Attachment)> {
+        let mut plugins = BTreeSet::new();
+        for target in Target::list_covering(route) {
+            if let Some(names) = self.plugins.get(&(route.workspace, target)) {
+                plugins.extend(names.iter().map(|name| (*name, target.attachment())));
+            }
+        }
+        plugins
     }
 }
 
+/// What a configuration is attached to. Kong prefers the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Attachment {
+    Global,
+    Service,
+    Route,
+}
+
 /// The route and the service of a scope, each by id or by name. `None` stands for any.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Target<'a> {
     route: Option<&'a str>,
     service: Option<&'a str>,
+}
+
+impl<'a> Target<'a> {
+    fn of(scope: &'a RouteScope) -> Self {
+        Self {
+            route: scope.route.as_deref(),
+            service: scope.service.as_deref(),
+        }
+    }
+
+    fn list_covering(entry: &'a Entry) -> impl Iterator<Item = Self> {
+        let services = list_references(entry.service.as_deref());
+        list_references(Some(&entry.identity))
+            .into_iter()
+            .flat_map(move |route| services.map(|service| Self { route, service }))
+    }
+
+    fn attachment(self) -> Attachment {
+        match (self.route, self.service) {
+            (Some(_), _) => Attachment::Route,
+            (None, Some(_)) => Attachment::Service,
+            (None, None) => Attachment::Global,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -166,24 +209,14 @@ impl<'a> ScopeIndex<'a> {
         } else {
             Effect::AllRequests
         };
-        let target = Target {
-            route: scope.route.as_deref(),
-            service: scope.service.as_deref(),
-        };
-        let strongest = self.0.entry(target).or_default();
+        let strongest = self.0.entry(Target::of(scope)).or_insert(effect);
         *strongest = effect.max(*strongest);
     }
 
-    fn strongest_effect(&self, entry: &Entry) -> Effect {
-        let mut strongest = Effect::NoRequests;
-        for route in list_references(Some(&entry.identity)) {
-            for service in list_references(entry.service.as_deref()) {
-                if let Some(effect) = self.0.get(&Target { route, service }) {
-                    strongest = strongest.max(*effect);
-                }
-            }
-        }
-        strongest
+    fn strongest_effect(&self, entry: &Entry) -> Option<(Effect, Attachment)> {
+        Target::list_covering(entry)
+            .filter_map(|target| Some((*self.0.get(&target)?, target.attachment())))
+            .max()
     }
 }
 

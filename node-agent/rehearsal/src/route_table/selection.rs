@@ -12,6 +12,7 @@ use kctl_shared::routes::{RouteKey, RouteLabel, RouteSelector, RouteSet};
 
 use super::RouteTable;
 use super::effects::{Effect, Effects, PluginScopes};
+use super::pools::Pools;
 use crate::entities::row;
 
 /// The keys of one table that a change affects.
@@ -21,6 +22,7 @@ pub struct Selection {
     set: Arc<RouteSet>,
     /// The affected routes and cohorts.
     affected: BTreeMap<RouteKey, Affected>,
+    pools: Pools,
     /// How many of the table's combinations `set` has considered.
     seen_combinations: usize,
     has_stream_routes: bool,
@@ -44,8 +46,12 @@ struct Vagueness {
 
 impl Selection {
     pub fn new(table: &RouteTable, selector: &RouteSelector, plugins: &PluginScopes) -> Self {
-        let mut selection = Self::default();
-        selection.add_routes(table, &Effects::new(selector, plugins));
+        let effects = Effects::new(selector, plugins);
+        let mut selection = Self {
+            pools: Pools::new(&table.routes, &effects),
+            ..Self::default()
+        };
+        selection.add_routes(table, &effects);
         // Count now, before the cohorts join the routes in `affected`.
         let route_count = selection.affected.len() as u32;
         selection.add_cohorts(table);
@@ -57,6 +63,9 @@ impl Selection {
             .iter()
             .map(|(key, affected)| (*key, write_label(table, &[*key], *affected)))
             .collect();
+        for key in selection.affected.keys() {
+            selection.pools.enrol(set, *key);
+        }
         selection
     }
 
@@ -82,10 +91,9 @@ impl Selection {
 
     fn add_routes(&mut self, table: &RouteTable, effects: &Effects<'_>) {
         for (position, route) in table.routes.iter().enumerate() {
-            let effect = effects.on_route(route);
-            if effect == Effect::NoRequests {
+            let Some((effect, _)) = effects.on_route(route) else {
                 continue;
-            }
+            };
             if route.is_http {
                 let affected = Affected {
                     namesake: position,
@@ -100,7 +108,9 @@ impl Selection {
 
     fn add_cohorts(&mut self, table: &RouteTable) {
         for (key, positions) in &table.cohorts {
-            if let Some(affected) = self.merge_parts(table, &table.keys_at(positions)) {
+            let parts = table.keys_at(positions);
+            if let Some(affected) = self.merge_parts(table, &parts) {
+                self.pools.define_shared_key(*key, &parts);
                 self.affected.insert(*key, affected);
             }
         }
@@ -111,9 +121,11 @@ impl Selection {
         for combination in combinations.iter().skip(self.seen_combinations) {
             if let Some(affected) = self.merge_parts(table, &combination.parts) {
                 let label = write_label(table, &combination.parts, affected);
-                Arc::make_mut(&mut self.set)
-                    .members
-                    .insert(combination.key, label);
+                let set = Arc::make_mut(&mut self.set);
+                set.members.insert(combination.key, label);
+                self.pools
+                    .define_shared_key(combination.key, &combination.parts);
+                self.pools.enrol(set, combination.key);
             }
         }
         self.seen_combinations = combinations.len();
@@ -173,6 +185,7 @@ fn write_label(table: &RouteTable, parts: &[RouteKey], affected: Affected) -> Ro
         name,
         is_ambiguous: other.is_some(),
         is_certain: affected.is_certain,
+        ..RouteLabel::default()
     }
 }
 

@@ -82,6 +82,44 @@ fn select_plugin(workspaces: &[Value]) -> (RouteTable, Selection) {
 }
 
 #[test]
+fn routes_are_pooled_by_their_configuration_and_their_other_plugins() {
+    let route = |name: &str, plugins: &[&str]| {
+        let plugins: Vec<_> = plugins.iter().map(|name| json!({"name": name})).collect();
+        json!({"name": name, "paths": [format!("/{name}")], "plugins": plugins})
+    };
+    let shop = [
+        route("cart", &[]),
+        route("list", &[]),
+        route("pay", &["key-auth"]),
+        route("own", &["mine"]),
+    ];
+    let docs = [route("faq", &[]), route("api", &[])];
+    let (table, mut selection) = select_plugin(&[json!({"services": [
+        {"name": "shop", "plugins": [{"name": "mine"}], "routes": shop},
+        {"name": "docs", "plugins": [{"name": "mine"}], "routes": docs},
+    ]})]);
+    let set = selection.update(&table, &BTreeSet::new());
+
+    let list_names = |keys: &[RouteKey]| {
+        let mut names: Vec<_> = keys.iter().map(|key| &*set.members[key].name).collect();
+        names.sort_unstable();
+        names.join(" ")
+    };
+    let pools: BTreeSet<_> = set
+        .pools
+        .values()
+        .map(|pool| list_names(&pool.members))
+        .collect();
+    assert_eq!(
+        Vec::from_iter(pools),
+        ["api faq", "cart list", "cart list pay"]
+    );
+    let mut alone: Vec<_> = set.members.keys().copied().collect();
+    alone.retain(|key| !set.members[key].is_pooled);
+    assert_eq!(list_names(&alone), "own pay");
+}
+
+#[test]
 fn only_routes_that_surely_lose_are_dropped() {
     let table = build(json!([
         {"name": "rest", "paths": ["/"]},

@@ -47,9 +47,14 @@ message!(RouteReport { all, watches });
 
 message! {
     WatchedRoutes { unknown, route_count, total, omits_routes, omits_changes }
-    to_wire(routes) { watch: String::new(), listed: routes.listed.to_wire() }
+    to_wire(routes) {
+        watch: String::new(),
+        listed: routes.listed.to_wire(),
+        pools: routes.pools.to_wire(),
+    }
     from_wire(proto) {
         listed: Wire::from_wire(Vec::from_iter(proto.listed.into_iter().take(MAX_LISTED_ROUTES)))?,
+        pools: Wire::from_wire(Vec::from_iter(proto.pools.into_iter().take(MAX_LISTED_ROUTES)))?,
     }
 }
 
@@ -58,7 +63,8 @@ entry!(WatchedRoutes { watch: String, .. });
 message!(RouteLabel {
     name,
     is_ambiguous,
-    is_certain
+    is_certain,
+    is_pooled
 });
 
 message! {

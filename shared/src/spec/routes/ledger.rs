@@ -11,9 +11,11 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::series::Grid;
-use super::{RouteCounts, RouteKey, RouteSet, RouteTraffic, Series, Span, WatchedRoutes};
+use super::{
+    RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
+};
 use crate::time::Timestamp;
-use sums::{ChangeSums, RouteChoice};
+use sums::ChangeSums;
 
 /// Most routes with recent answers. Further ones count only for the node.
 const MAX_ROUTES: usize = 20_000;
@@ -159,21 +161,31 @@ impl RouteLedger {
             None => &ChangeSums::new(self, set, changed_at),
         };
         // A report has limited room, so it lists the routes whose answers changed most.
-        let RouteChoice {
-            keys,
-            highest_omitted,
-        } = sums.choose_routes();
-        let listed = keys.into_iter().filter_map(|key| {
+        let route_choice = sums.choose_routes();
+        let pool_choice = sums.choose_pools();
+        let highest_omitted = route_choice
+            .highest_omitted
+            .max(pool_choice.highest_omitted);
+        let listed = route_choice.keys.into_iter().filter_map(|key| {
             let traffic = RouteTraffic {
                 label: set.members.get(&key)?.clone(),
                 series: self.routes.get(&key)?.clone(),
             };
             Some((key, traffic))
         });
+        let pools = pool_choice.keys.into_iter().filter_map(|key| {
+            let label = RouteLabel {
+                name: set.pools.get(&key)?.name.clone(),
+                ..RouteLabel::default()
+            };
+            let series = sums.pools.get(&key)?.clone();
+            Some((key, RouteTraffic { label, series }))
+        });
         WatchedRoutes {
             route_count: set.route_count,
             total: sums.total.clone(),
             listed: listed.collect(),
+            pools: pools.collect(),
             omits_routes: highest_omitted.is_some(),
             omits_changes: highest_omitted.is_some_and(|rank| rank.has_clearly_changed()),
             ..WatchedRoutes::default()
@@ -185,7 +197,7 @@ impl RouteLedger {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{MAX_LISTED_ROUTES, MAX_SPANS, RouteLabel};
+    use super::super::{MAX_LISTED_ROUTES, MAX_SPANS};
     use super::*;
 
     const START: Timestamp = Timestamp(1_000_000);
@@ -198,6 +210,7 @@ mod tests {
         RouteSet {
             route_count: count,
             members: (0..count.into()).map(|key| (key, label.clone())).collect(),
+            ..RouteSet::default()
         }
     }
 

@@ -102,8 +102,8 @@ fn select_routes(scopes: &BTreeSet<RouteScope>) -> RouteSet {
                 key,
                 RouteLabel {
                     name,
-                    is_ambiguous: false,
                     is_certain: true,
+                    ..RouteLabel::default()
                 },
             );
         }

@@ -66,8 +66,8 @@ fn select_plugin_routes(scenario: &Scenario) -> RouteSet {
     {
         let label = RouteLabel {
             name: format!("r{key}"),
-            is_ambiguous: false,
             is_certain: true,
+            ..RouteLabel::default()
         };
         set.members.insert(key, label);
         set.route_count += 1;

@@ -302,6 +302,7 @@ impl Agent {
             members: (0..)
                 .zip(self.routes.iter().map(|route| route.label.clone()))
                 .collect(),
+            ..RouteSet::default()
         };
         let key = self.plugin_spec()?.operation.to_string();
         Some(RouteReport {

@@ -39,6 +39,7 @@ fn start_watching() -> Recorder {
     let set = RouteSet {
         route_count: 1,
         members: [(1, RouteLabel::default())].into(),
+        ..RouteSet::default()
     };
     recorder
         .routes

@@ -5,6 +5,7 @@
 //! times differ most from those before the change, and then the busiest.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::RouteLedger;
 use crate::routes::series::Grid;
@@ -23,6 +24,7 @@ pub(super) struct ChangeSums {
     keys: Vec<RouteKey>,
     /// One for each key.
     routes: Vec<RouteSums>,
+    pub pools: BTreeMap<RouteKey, Series>,
 }
 
 /// The answers of one route, before the change and since.
@@ -32,9 +34,10 @@ struct RouteSums {
     since: RouteCounts,
     /// The change affects every request of the route, not only some.
     is_certain: bool,
+    pools: Vec<RouteKey>,
 }
 
-/// Which routes a report lists.
+/// Which routes or pools a report lists.
 pub(super) struct RouteChoice {
     pub keys: Vec<RouteKey>,
     /// The highest rank among the routes that had answers, but found no room.
@@ -52,7 +55,15 @@ impl ChangeSums {
             total: Series::default(),
             keys: set.members.keys().copied().collect(),
             routes: routes.collect(),
+            pools: BTreeMap::new(),
         };
+        for (key, pool) in &set.pools {
+            for member in &pool.members {
+                if let Ok(index) = sums.keys.binary_search(member) {
+                    sums.routes[index].pools.push(*key);
+                }
+            }
+        }
         for key in set.members.keys() {
             if let Some(series) = ledger.routes.get(key) {
                 sums.add(*key, &series.spans, &ledger.grid);
@@ -77,6 +88,9 @@ impl ChangeSums {
             if route.is_certain {
                 self.total.add(*span, grid);
             }
+            for pool in &route.pools {
+                self.pools.entry(*pool).or_default().add(*span, grid);
+            }
         }
     }
 
@@ -87,9 +101,27 @@ impl ChangeSums {
             .iter()
             .zip(&self.keys)
             .filter(|(route, _)| route.before.answers() > 0 || route.since.answers() > 0)
-            .map(|(route, key)| (Reverse(Rank::of(route)), *key));
+            .map(|(route, key)| (Reverse(Rank::of(route.before, route.since)), *key));
         let mut ranked = Vec::with_capacity(self.routes.len());
         ranked.extend(answered);
+        RouteChoice::among(ranked)
+    }
+
+    pub fn choose_pools(&self) -> RouteChoice {
+        let ranked = self.pools.iter().map(|(key, series)| {
+            let (past, _) = series.split_at(self.changed_at);
+            let before = past.iter().map(|span| span.counts).sum();
+            (
+                Reverse(Rank::of(before, series.since(self.changed_at))),
+                *key,
+            )
+        });
+        RouteChoice::among(ranked.collect())
+    }
+}
+
+impl RouteChoice {
+    fn among(mut ranked: Vec<(Reverse<Rank>, RouteKey)>) -> Self {
         if ranked.len() > MAX_LISTED_ROUTES {
             // Cheaper than sorting: the best routes come first, followed by the next best one.
             ranked.select_nth_unstable(MAX_LISTED_ROUTES);
@@ -98,7 +130,7 @@ impl ChangeSums {
         let highest_omitted = ranked
             .get(MAX_LISTED_ROUTES)
             .map(|(Reverse(rank), _)| *rank);
-        RouteChoice {
+        Self {
             keys: listed.collect(),
             highest_omitted,
         }
@@ -115,7 +147,7 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    fn of(&RouteSums { before, since, .. }: &RouteSums) -> Self {
+    fn of(before: RouteCounts, since: RouteCounts) -> Self {
         Self {
             clearest_rise: measure_clearest_rise(before, since),
             answers_since: since.answers(),

@@ -1,0 +1,154 @@
+//! Divides the routes of a change into [`Pool`]s: by the configuration that applies to them, and
+//! then by their other plugins.
+//!
+//! A pool's key derives from the keys of its routes, so it is the same on every node. It also makes
+//! the two pools of a route one, if they have the same routes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::routes::{Pool, RouteKey, RouteSet};
+
+use super::effects::{Attachment, Effect, Effects};
+use super::inventory::Entry;
+use super::keys::combine;
+use crate::entities::row;
+
+/// The pools of a route that the change does not affect.
+const UNAFFECTED: Membership = Membership {
+    by_config: 1,
+    by_plugins: 1,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Pools {
+    /// For each affected route, and each key that stands for several routes.
+    memberships: BTreeMap<RouteKey, Membership>,
+    /// The names of the pools that have all routes of a configuration.
+    names: BTreeMap<RouteKey, String>,
+    /// A pool enters the set only with its second member.
+    first_members: BTreeMap<RouteKey, RouteKey>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Membership {
+    by_config: RouteKey,
+    by_plugins: RouteKey,
+}
+
+/// Identifies the configuration that applies to a route.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Config {
+    workspace: usize,
+    is_http: bool,
+    effect: Effect,
+    place: String,
+}
+
+impl Config {
+    fn find(route: &Entry, effects: &Effects<'_>) -> Option<Self> {
+        let (effect, attachment) = effects.on_route(route)?;
+        let place = match (attachment, &route.service) {
+            (Attachment::Global, _) => "its routes".to_owned(),
+            (Attachment::Service, Some(service)) => format!("service {}", service.label()),
+            _ => format!("route {}", route.identity.label()),
+        };
+        Some(Self {
+            workspace: route.workspace,
+            is_http: route.is_http,
+            effect,
+            place,
+        })
+    }
+}
+
+impl Pools {
+    pub fn new<'a>(routes: &'a [Entry], effects: &Effects<'a>) -> Self {
+        let mut configs: BTreeMap<Config, BTreeMap<_, Vec<RouteKey>>> = BTreeMap::new();
+        for route in routes {
+            if let Some(config) = Config::find(route, effects) {
+                let by_plugins = configs.entry(config).or_default();
+                by_plugins
+                    .entry(effects.list_plugins(route))
+                    .or_default()
+                    .push(route.key);
+            }
+        }
+
+        let mut pools = Self::default();
+        for (config, routes_by_plugins) in configs {
+            let by_config = combine(routes_by_plugins.values().flatten());
+            pools.names.insert(by_config, row::printable(&config.place));
+            for keys in routes_by_plugins.values() {
+                let membership = Membership {
+                    by_config,
+                    by_plugins: combine(keys),
+                };
+                pools
+                    .memberships
+                    .extend(keys.iter().map(|key| (*key, membership)));
+            }
+        }
+        pools
+    }
+
+    /// Finds the pools of a `key` that counts the requests of several `parts`. If these are in
+    /// different pools, the key proves nothing about any of them, so it gets other pools.
+    pub fn define_shared_key(&mut self, key: RouteKey, parts: &[RouteKey]) {
+        let memberships = parts
+            .iter()
+            .map(|part| self.memberships.get(part).unwrap_or(&UNAFFECTED));
+        let (by_config, by_plugins): (BTreeSet<_>, BTreeSet<_>) = memberships
+            .map(|part| (part.by_config, part.by_plugins))
+            .unzip();
+        let membership = Membership {
+            by_config: mix(&by_config),
+            by_plugins: mix(&by_plugins),
+        };
+        self.memberships.insert(key, membership);
+    }
+
+    /// Adds a member of `set` to its pools there.
+    pub fn enrol(&mut self, set: &mut RouteSet, key: RouteKey) {
+        let Some(&Membership {
+            by_config,
+            by_plugins,
+        }) = self.memberships.get(&key)
+        else {
+            return;
+        };
+        for pool in BTreeSet::from([by_config, by_plugins]) {
+            let first = *self.first_members.entry(pool).or_insert(key);
+            if first == key {
+                continue;
+            }
+            let create = || {
+                let name = match self.names.get(&pool) {
+                    Some(name) => name.clone(),
+                    None => format!("routes like {}", set.members[&first].name),
+                };
+                Pool {
+                    name,
+                    members: vec![first],
+                }
+            };
+            set.pools
+                .entry(pool)
+                .or_insert_with(create)
+                .members
+                .push(key);
+            if pool == by_plugins {
+                for member in [first, key] {
+                    set.members
+                        .entry(member)
+                        .and_modify(|label| label.is_pooled = true);
+                }
+            }
+        }
+    }
+}
+
+/// The key of the pool for requests that may belong to any of `pools`.
+fn mix(pools: &BTreeSet<RouteKey>) -> RouteKey {
+    // The plain sum of several pools would be the key of the pool that has all their routes.
+    combine(pools).wrapping_add(pools.len().saturating_sub(1) as u64)
+}

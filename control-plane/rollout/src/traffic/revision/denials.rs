@@ -24,6 +24,7 @@ pub(super) fn may_be_due_to_revision(
     };
     let series = match lockout {
         Lockout::Route(key) => routes.watched.listed.get(&key).map(|route| &route.series),
+        Lockout::Pool(key) => routes.watched.pools.get(&key).map(|pool| &pool.series),
         Lockout::Total => Some(&routes.watched.total),
         // The node's figures include routes that the revision does not touch.
         Lockout::Node if routes.watched.unknown.is_none() => return false,

@@ -17,7 +17,7 @@ use kctl_shared::statistics::{Share, Significance};
 
 use super::findings::{Exposure, select_findings};
 use crate::traffic::judged_node::JudgedNode;
-use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes};
+use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
 
 /// The figures of all nodes that count by route.
 #[derive(Default)]
@@ -112,7 +112,7 @@ impl<'a> RouteCoverage<'a> {
                 before: RouteCounts::default(),
                 since: RouteCounts::default(),
             });
-            visited.before += routes.measure_past(*key, node.changed_at, &reverted);
+            visited.before += routes.measure_past(Subject::Route(*key), node.changed_at, &reverted);
             visited.since += since;
         }
     }

@@ -53,9 +53,11 @@ pub enum Certainty {
 /// For how long a suspicion extends a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Patience {
+    /// Not at all. The sequential test of the watch decides about a stray answer.
+    None,
     /// Up to [`kctl_shared::traffic::WATCH_MS`].
     OfNode,
-    /// Up to [`kctl_shared::routes::ROUTE_WATCH_MS`], because a route may have few requests.
+    /// Up to the limit of the watch, because a route may have few requests.
     OfRoute,
 }
 
@@ -64,6 +66,7 @@ pub enum Patience {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lockout {
     Route(RouteKey),
+    Pool(RouteKey),
     /// All routes of the change together.
     Total,
     Node,
@@ -88,6 +91,11 @@ impl Finding {
 
     pub fn is_suspected(&self) -> bool {
         self.certainty == Certainty::Suspected
+    }
+
+    /// Whether it is a reason to watch the whole node for longer.
+    pub fn awaits_node(&self) -> bool {
+        self.is_suspected() && self.patience != Patience::None
     }
 
     /// Whether it takes more requests on a route to tell.

@@ -4,8 +4,8 @@
 //!
 //! - Together, they get the verdict of a whole node, [`super::shares`]. It finds small rises, but
 //!   needs several requests a second.
-//! - Each of them, and their sum, is tested for a *drastic* rise; see [`rise`]. That needs only a
-//!   handful of requests, however rarely they come.
+//! - Each route, each pool of routes and their sum is tested for a *drastic* rise; see [`rise`].
+//!   That needs only a handful of requests, however rarely they come.
 //!
 //! Times in a [`RouteChange`] are on the leader's clock, and those in a [`Series`] on its node's.
 //!
@@ -16,6 +16,7 @@
 mod fisher;
 mod past;
 mod rise;
+mod sequential;
 mod symptom;
 
 use std::ops::Range;
@@ -26,12 +27,13 @@ use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
 
 use super::change::{Change, measure_baseline};
-use super::finding::{Finding, Lockout};
+use super::finding::{Certainty, Finding, Harm, Lockout};
 use super::{has_success_rate_risen, shares};
 use past::Stretch;
 use symptom::Symptom;
 
 pub use rise::{DRASTIC, MIN_ROUTE_ANSWERS};
+pub(crate) use sequential::list_likely_harms;
 
 /// The verdict of a whole node is calibrated for requests that come at least this often.
 const MAX_MEAN_PAUSE_MS: u64 = 250;
@@ -49,9 +51,11 @@ pub struct NodeRoutes<'a> {
 }
 
 /// The requests that one test is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Subject {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
     Route(RouteKey),
+    /// Routes that run the same code; see [`kctl_shared::routes::Pool`].
+    Pool(RouteKey),
     /// All routes of the change.
     Total,
     /// Every request of the node.
@@ -76,7 +80,7 @@ impl<'a> NodeRoutes<'a> {
     }
 
     /// Up to when the series are complete, on the leader's clock.
-    fn complete_until(&self) -> Timestamp {
+    pub(crate) fn complete_until(&self) -> Timestamp {
         if !self.report.are_statuses_delayed {
             return self.measured_at;
         }
@@ -99,14 +103,14 @@ impl<'a> NodeRoutes<'a> {
         earlier.last().map_or(at, |span| span.last.min(at))
     }
 
-    /// Sums the answers that show how a route was served when the change came.
+    /// Sums the answers that show how the subject was served when the change came.
     pub fn measure_past(
         self,
-        key: RouteKey,
+        subject: Subject,
         at: Timestamp,
         reverted: &[Range<Timestamp>],
     ) -> RouteCounts {
-        let whole_past = past::collect(self, Subject::Route(key), at, reverted);
+        let whole_past = past::collect(self, subject, at, reverted);
         let mut past = whole_past.as_slice();
         // Keep only the time since the share of errors last rose or fell (*turned*).
         for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
@@ -119,16 +123,18 @@ impl<'a> NodeRoutes<'a> {
         Stretch::sum(past).counts
     }
 
-    fn spans(&self, subject: Subject) -> &'a [Span] {
+    /// Returns `None` for a route or pool that the report does not list.
+    pub fn series(&self, subject: Subject) -> Option<&'a Series> {
         match subject {
-            Subject::Route(key) => self
-                .watched
-                .listed
-                .get(&key)
-                .map_or(&[], |route| &route.series.spans),
-            Subject::Total => &self.watched.total.spans,
-            Subject::Node => &self.all.spans,
+            Subject::Route(key) => Some(&self.watched.listed.get(&key)?.series),
+            Subject::Pool(key) => Some(&self.watched.pools.get(&key)?.series),
+            Subject::Total => Some(&self.watched.total),
+            Subject::Node => Some(self.all),
         }
+    }
+
+    fn spans(&self, subject: Subject) -> &'a [Span] {
+        self.series(subject).map_or(&[], |series| &series.spans)
     }
 
     /// The node's timeline with only the answers of the change's routes, and none from `reverted`
@@ -204,9 +210,28 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
         }
     }
 
+    findings.extend(judge_pools(change, &findings));
     findings.extend(judge_total(change, comparisons));
     // For the whole node, this tests only latency. Its statuses are judged elsewhere.
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
+    findings
+}
+
+fn judge_pools(change: RouteChange<'_>, on_routes: &[Finding]) -> Vec<Finding> {
+    let pools = &change.node.watched.pools;
+    // A fix for one route makes denials vanish from its pool too.
+    let is_route_fixed = on_routes.iter().any(|finding| {
+        finding.harm == Harm::Admissions && finding.certainty == Certainty::Explained
+    });
+    let mut findings = Vec::new();
+    for (key, pool) in pools {
+        for mut finding in rise::find_rises(change, Subject::Pool(*key), pools.len() as u64) {
+            if is_route_fixed && finding.harm == Harm::Admissions {
+                finding.certainty = Certainty::Explained;
+            }
+            findings.push(locate(finding, &pool.label.name));
+        }
+    }
     findings
 }
 

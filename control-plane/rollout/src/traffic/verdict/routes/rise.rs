@@ -88,9 +88,9 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     if subject != Subject::Node {
         symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
     }
-    // *Admissions* are requests that pass although they used to be denied. Test only single routes:
-    // in a sum, a fix for one route would look like denials that vanish.
-    if matches!(subject, Subject::Route(_)) && before.denials > 0 {
+    // *Admissions* are requests that pass although they used to be denied. Do not test the total:
+    // there, a fix for one configuration would look like denials that vanish.
+    if matches!(subject, Subject::Route(_) | Subject::Pool(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
     }
     symptoms.extend(Symptom::find_slowness(before, since));
@@ -209,6 +209,7 @@ impl<'a> Evidence<'a> {
     fn locate_lockout(&self) -> Option<Lockout> {
         let lockout = match self.subject {
             Subject::Route(key) => Lockout::Route(key),
+            Subject::Pool(key) => Lockout::Pool(key),
             Subject::Total => Lockout::Total,
             Subject::Node => Lockout::Node,
         };

@@ -23,8 +23,7 @@ const STALE_MS: u64 = 15_000;
 const COLD_CACHE_MS: u64 = 3_000;
 
 impl Evidence<'_> {
-    /// Chooses how long a suspicion extends the watch; `OfRoute` is the longer wait. A stray answer
-    /// or a single burst is not worth it.
+    /// Chooses how long a suspicion extends the watch. A stray answer or a past burst does not.
     pub(super) fn choose_patience(&self) -> Patience {
         let until = self.change.node.report.timeline.until;
         let mut recent_spans = self
@@ -35,7 +34,7 @@ impl Evidence<'_> {
         if goes_on && self.share(self.since).hits > 1 {
             Patience::OfRoute
         } else {
-            Patience::OfNode
+            Patience::None
         }
     }
 

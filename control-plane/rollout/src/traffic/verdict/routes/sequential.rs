@@ -1,0 +1,52 @@
+//! Wald's sequential test of whether the answers since a change are unusual.
+//!
+//! It weighs two hypotheses: a symptom is as frequent as before, or it now hits half of the
+//! requests that it used to spare. On a route without errors, one error favours the second, and a
+//! few successes outweigh it again. Where errors are common, it takes several. The test only
+//! extends a watch; [`super::rise`] decides about harm.
+
+use kctl_shared::routes::RouteCounts;
+use kctl_shared::statistics::Share;
+
+use super::symptom::Symptom;
+use crate::traffic::verdict::finding::Harm;
+
+/// The part of the formerly spared requests that the supposed fault hits.
+const FAULT_SIZE: f64 = 0.5;
+/// Answers are unusual if the fault makes them this many times as likely.
+const UNUSUAL_RATIO: f64 = 20.0;
+/// A short past says little, so the share of all routes weighs as much as this many answers.
+const PRIOR_ANSWERS: f64 = 20.0;
+/// No symptom is taken to be rarer, or a single hit would outweigh any number of good answers.
+const MIN_SHARE: f64 = 0.001;
+
+/// Lists the kinds of harm that the answers `since` a change point to. `before` is the past of the
+/// same routes, and `all_before` that of all routes of the change.
+pub(crate) fn list_likely_harms(
+    since: RouteCounts,
+    before: RouteCounts,
+    all_before: RouteCounts,
+) -> impl Iterator<Item = Harm> {
+    [Symptom::ServerErrors, Symptom::Rejections]
+        .into_iter()
+        .chain(Symptom::find_slowness(before, since))
+        .filter(move |symptom| {
+            let usual =
+                estimate_usual_share(symptom.share_in(before), symptom.share_in(all_before));
+            is_unusual(symptom.share_in(since), usual)
+        })
+        .map(move |symptom| symptom.harm_in(since))
+}
+
+fn estimate_usual_share(own: Share, of_all: Share) -> f64 {
+    let hits = own.hits as f64 + PRIOR_ANSWERS * of_all.ratio();
+    let with_prior = hits / (own.total as f64 + PRIOR_ANSWERS);
+    with_prior.max(own.ratio()).max(MIN_SHARE)
+}
+
+fn is_unusual(sample: Share, usual: f64) -> bool {
+    let faulty = usual + FAULT_SIZE * (1.0 - usual);
+    let weight_of_hits = sample.hits as f64 * (faulty / usual).ln();
+    let weight_of_others = (sample.total - sample.hits) as f64 * (1.0 - FAULT_SIZE).ln();
+    weight_of_hits + weight_of_others >= UNUSUAL_RATIO.ln()
+}

@@ -41,17 +41,18 @@ pub(super) fn check_propagation(
         };
         delay_ms = delay_ms.max(poll_ms.saturating_add(kong.rebuild_ms));
     }
-    if now.since(written_at) >= delay_ms {
-        return None;
-    }
+    (now.since(written_at) < delay_ms).then(|| wait_for_workers(written_at, delay_ms))
+}
+
+pub(super) fn wait_for_workers(written_at: Timestamp, delay_ms: u64) -> WaitingOn {
     let seconds = delay_ms.div_ceil(1000);
     let message = format!("up to {seconds} s until every worker serves the configurations");
-    Some(WaitingOn {
+    WaitingOn {
         node: None,
         reason: Code::PROPAGATION,
         message,
         since: written_at,
-    })
+    }
 }
 
 /// As [`check_propagation`], for entities that a node of the operation's group has written.

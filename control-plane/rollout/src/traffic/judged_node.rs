@@ -4,13 +4,19 @@
 //! source, and learns their statuses (the *answers*) from another, so the two numbers may differ. A
 //! *watch* is the time for which the leader observes traffic before it accepts a change.
 
-use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, RouteTraffic};
+use kctl_core::state::model::ClusterState;
+use kctl_shared::routes::{RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
 
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Finding, Harm};
 use super::verdict::routes::NodeRoutes;
-use super::watch::{BRIEF_WATCH_MS, ROUTE_REQUESTS, RouteWatch, WatchLength, predict_requests};
+use super::watch::{
+    BRIEF_WATCH_MS, Need, RouteWatch, WatchLength, WatchTime, WatchedNode, predict_requests,
+};
+
+/// A route's silence is hardly chance if it should have had this many requests.
+const STEADY_REQUESTS: u64 = 6;
 
 pub(super) struct JudgedNode<'a> {
     pub traffic: NodeTraffic<'a>,
@@ -52,62 +58,59 @@ impl<'a> JudgedNode<'a> {
         self.has_statuses() && why_routes_are_unknown.is_none()
     }
 
-    /// Lists the routes that, at their former rate, get enough requests for a verdict within `ms`.
+    /// Lists the routes that, at their former rate, would surely get a request within `ms`.
     pub fn list_steady_routes(
         &self,
         ms: u64,
     ) -> impl Iterator<Item = (&'a RouteKey, &'a RouteTraffic)> {
         self.routes.into_iter().flat_map(move |routes| {
             routes.watched.listed.iter().filter(move |(_, route)| {
-                predict_requests(routes, &route.series, self.changed_at, ms) >= ROUTE_REQUESTS
+                predict_requests(routes, &route.series, self.changed_at, ms) >= STEADY_REQUESTS
             })
         })
     }
 
     /// Whether a busy node's agent may still be looking up the routes of the change.
-    fn awaits_first_route_report(
-        &self,
-        length: WatchLength,
-        watched_ms: u64,
-        now: Timestamp,
-    ) -> bool {
+    fn awaits_first_route_report(&self, length: WatchLength, time: WatchTime) -> bool {
         // Older agents report no routes at all.
-        let can_report_routes = self.traffic.report.routes.is_some();
-        let limit_ms = match length {
-            // The first wave with traffic waits for requests on single routes, which take longer to
-            // come than those of a whole node.
-            WatchLength::Full => ROUTE_WATCH_MS,
-            // Later waves, and rollouts that only report harm, add no time for this report.
-            WatchLength::Brief => BRIEF_WATCH_MS,
-        };
-        can_report_routes && self.traffic.is_busy(self.changed_at, now) && watched_ms < limit_ms
+        let is_pending = self.routes.is_none() && self.traffic.report.routes.is_some();
+        // Later waves add no time for this report.
+        let has_time = length == WatchLength::Full || time.watched_ms() < BRIEF_WATCH_MS;
+        is_pending && has_time && self.traffic.is_busy(self.changed_at, time.now)
     }
+}
 
-    /// Whether the watch, which has lasted `watched_ms`, needs more requests on the changed routes.
-    /// Suspected harm extends the wait if it `is_relevant`.
-    pub fn awaits_routes(
-        &self,
-        length: WatchLength,
-        watched_ms: u64,
-        now: Timestamp,
-        is_relevant: impl Fn(Harm) -> bool,
-    ) -> bool {
-        let Some(routes) = self.routes else {
-            return self.awaits_first_route_report(length, watched_ms, now);
-        };
-        let watch = RouteWatch {
-            node: routes,
-            length,
-            changed_at: self.changed_at,
-            served_at: self.served_at,
-            watched_ms,
-            now,
-        };
-        let is_harm_suspected = || {
-            self.findings
-                .iter()
-                .any(|finding| finding.awaits_route() && is_relevant(finding.harm))
-        };
-        watch.is_open(is_harm_suspected)
+/// Returns what a change still waits for on its routes. The arguments are those of [`RouteWatch`].
+pub(super) fn find_need_on_routes(
+    state: &ClusterState,
+    nodes: &[JudgedNode<'_>],
+    earlier: &[WatchedNode<'_>],
+    length: WatchLength,
+    time: WatchTime,
+    is_relevant: &dyn Fn(Harm) -> bool,
+) -> Option<Need> {
+    if nodes
+        .iter()
+        .any(|node| node.awaits_first_route_report(length, time))
+    {
+        return Some(Need::Requests);
     }
+    let watched_nodes = nodes.iter().filter_map(|node| {
+        Some(WatchedNode {
+            routes: node.routes?,
+            changed_at: node.changed_at,
+            served_at: node.served_at,
+            reverted: node.traffic.list_reverted_effects(state, node.changed_at),
+        })
+    });
+    let watch = RouteWatch {
+        nodes: &Vec::from_iter(watched_nodes),
+        findings: nodes.iter().flat_map(|node| &node.findings).collect(),
+        earlier,
+        is_relevant,
+        length,
+        watched_ms: time.watched_ms(),
+        now: time.now,
+    };
+    watch.find_need()
 }

@@ -49,6 +49,8 @@ pub struct NodeTraffic<'a> {
     /// The report's timeline on the leader's clock.
     pub history: History<'a>,
     is_hybrid: bool,
+    /// The part of the report's `config_delay_ms` in which Kong waits to poll its database.
+    poll_ms: u64,
 }
 
 /// A change, as one node meets it.
@@ -75,6 +77,7 @@ impl<'a> NodeTraffic<'a> {
             report,
             history: report.timeline.ending_at(agent.measured_at),
             is_hybrid: !agent.status.kong.cluster.is_empty(),
+            poll_ms: agent.status.kong.poll_ms,
         })
     }
 
@@ -129,12 +132,27 @@ impl<'a> NodeTraffic<'a> {
             && self.history.between(start..middle).requests > 0
     }
 
+    /// From when all workers of the node use the configurations that `writer` wrote at `written_at`.
+    pub(super) fn find_served_at(
+        &self,
+        written_at: Timestamp,
+        writer: Option<&NodeId>,
+    ) -> Timestamp {
+        // A Kong learns of its own writes without a poll.
+        let saved_ms = if writer == Some(self.node) {
+            self.poll_ms
+        } else {
+            0
+        };
+        written_at.plus_ms(self.report.config_delay_ms.saturating_sub(saved_ms))
+    }
+
     /// The traffic of the routes that the agent reports under `key`.
     pub fn routes(&self, key: &str) -> Option<&'a WatchedRoutes> {
         self.select_routes(key).map(|routes| routes.watched)
     }
 
-    fn select_routes(&self, key: &str) -> Option<NodeRoutes<'a>> {
+    pub(super) fn select_routes(&self, key: &str) -> Option<NodeRoutes<'a>> {
         NodeRoutes::of(self.report, key, self.history.until)
     }
 

@@ -14,7 +14,6 @@ use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
-use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey, WatchedRoutes};
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::WATCH_MS;
@@ -22,8 +21,7 @@ use kctl_shared::traffic::WATCH_MS;
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
 use super::verdict::finding::{Certainty, Finding, Harm};
-use super::verdict::routes::MIN_ROUTE_ANSWERS;
-use super::watch::{PeerCandidates, WatchLength};
+use super::watch::{PeerCandidates, WatchedNode};
 use crate::fleet::Fleet;
 use crate::round::PlanningRound;
 use crate::route_watches;
@@ -127,44 +125,21 @@ impl<'a> ReleaseTraffic<'a> {
         Some(judged)
     }
 
-    /// Chooses how long to watch the plugin's routes on a node: briefly if earlier waves have
-    /// checked them all. A route's clients may use only some nodes, so even a late wave can be the
-    /// first to serve that route with the release.
-    pub(super) fn choose_route_watch(&self, node: &JudgedNode<'_>) -> WatchLength {
-        let has_earlier_wave_seen_routes = self
-            .list_routes_of_earlier_waves()
-            .any(|(routes, _)| !routes.listed.is_empty());
-        if !has_earlier_wave_seen_routes {
-            return WatchLength::Full;
-        }
-        // A *steady* route has enough regular requests to be judged within a full watch.
-        let mut steady_routes = node.list_steady_routes(ROUTE_WATCH_MS);
-        if steady_routes.all(|(key, _)| self.was_checked_in_earlier_wave(key)) {
-            WatchLength::Brief
-        } else {
-            WatchLength::Full
-        }
-    }
-
-    fn was_checked_in_earlier_wave(&self, key: &RouteKey) -> bool {
-        self.list_routes_of_earlier_waves()
-            .any(|(routes, loaded_at)| match routes.listed.get(key) {
-                Some(route) => route.series.since(loaded_at).answers() >= MIN_ROUTE_ANSWERS,
-                // An agent with too many routes omits those whose answers have not changed. A
-                // route that is missing from such a report counts as checked.
-                None => routes.omits_routes,
-            })
-    }
-
-    /// For each node of an earlier wave: its routes, and when it loaded the release, by its clock.
-    fn list_routes_of_earlier_waves(&self) -> impl Iterator<Item = (&'a WatchedRoutes, Timestamp)> {
+    pub(super) fn list_nodes_of_earlier_waves(&self) -> Vec<WatchedNode<'a>> {
         let key = route_watches::operation_key(self.operation);
         self.changed
             .iter()
             .filter(|(node, _)| !self.is_in_current_wave(node))
-            .filter_map(move |(_, ChangedNode { traffic, loaded_at })| {
-                Some((traffic.routes(&key)?, traffic.node_time(*loaded_at)))
+            .filter_map(|(_, ChangedNode { traffic, loaded_at })| {
+                Some(WatchedNode {
+                    routes: traffic.select_routes(&key)?,
+                    changed_at: *loaded_at,
+                    served_at: *loaded_at,
+                    // A watch does not read the past of these nodes.
+                    reverted: Vec::new(),
+                })
             })
+            .collect()
     }
 
     /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.
@@ -191,11 +166,10 @@ impl<'a> ReleaseTraffic<'a> {
     }
 
     /// Whether more evidence could turn a finding into a failure of the node.
-    pub fn is_harm_suspected(&self, node: &NodeId) -> bool {
-        self.judge(node)
+    pub(super) fn is_harm_suspected(&self, node: &JudgedNode<'_>) -> bool {
+        node.findings
             .iter()
-            .flat_map(|judged| &judged.findings)
-            .any(|finding| finding.is_suspected() && !self.is_accepted(finding.harm))
+            .any(|finding| finding.awaits_node() && !self.is_accepted(finding.harm))
     }
 
     /// Whether some peer has yet to report on the whole time for which the node is watched after

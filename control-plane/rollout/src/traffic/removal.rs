@@ -13,17 +13,16 @@
 use kctl_core::state::batch;
 use kctl_core::state::command::Command;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
-use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::judged_node::JudgedNode;
+use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::node_traffic::{NodeChange, NodeTraffic};
 use super::verdict::finding::{Finding, Harm};
-use super::watch::{BRIEF_WATCH_MS, WatchLength};
+use super::watch::{BRIEF_WATCH_MS, Need, WatchLength, WatchTime};
+use crate::propagation::wait_for_workers;
 use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 use crate::{route_watches, runbook};
@@ -115,33 +114,44 @@ pub(crate) fn check_watch_after_detach(
     if round.operation.entities.is_empty() {
         return None;
     }
-    for judged in judge_nodes(round, changed_at) {
-        let node = judged.traffic.node;
-        if awaits_traffic_after_deletion(judged, deleted_at, round.now) {
-            return Some(waiting_on_traffic(round, node, deleted_at));
-        }
+    let writer = round
+        .operation
+        .applier
+        .as_ref()
+        .map(|applier| &applier.node);
+    let mut nodes = judge_nodes(round, changed_at);
+    for node in &mut nodes {
+        // Count only the requests since all workers have dropped the last configuration.
+        node.served_at = node.traffic.find_served_at(deleted_at, writer);
     }
-    None
-}
+    let busy_nodes = nodes
+        .iter()
+        .filter(|node| node.traffic.is_busy(changed_at, round.now));
+    let served_at = busy_nodes
+        .map(|node| node.served_at)
+        .fold(deleted_at, Timestamp::max);
+    if round.now < served_at {
+        return Some(wait_for_workers(deleted_at, served_at.since(deleted_at)));
+    }
 
-/// Whether the node as a whole, or one of the plugin's routes, still needs more requests.
-fn awaits_traffic_after_deletion(
-    judged: JudgedNode<'_>,
-    deleted_at: Timestamp,
-    now: Timestamp,
-) -> bool {
-    // Count only the requests since all workers have dropped the last configuration.
-    let served_at = deleted_at.plus_ms(judged.traffic.report.config_delay_ms);
-    if is_watch_open(&judged.traffic, judged.changed_at, served_at, now) {
-        return true;
+    let time = WatchTime::of_operation(round, served_at);
+    if time.is_over() {
+        return None;
     }
-    let since_deletion = JudgedNode {
-        served_at,
-        ..judged
-    };
-    // Harm on a route is only reported, so a suspicion does not extend the wait.
-    let extends_wait = |_suspected: Harm| false;
-    since_deletion.awaits_routes(WatchLength::Full, now.since(served_at), now, extends_wait)
+    // Other statuses on a route are only reported, so they do not extend the wait.
+    let is_relevant = |_: Harm| false;
+    let on_routes = find_need_on_routes(
+        round.state,
+        &nodes,
+        &[],
+        WatchLength::Full,
+        time,
+        &is_relevant,
+    );
+    let is_node_open =
+        |node: &JudgedNode<'_>| is_watch_open(&node.traffic, changed_at, node.served_at, round.now);
+    let on_nodes = nodes.iter().any(is_node_open).then_some(Need::Requests);
+    Some(time.wait_for(&on_routes.or(on_nodes)?, None))
 }
 
 /// Returns the wait for a busy node of the wave that has not served enough requests without the
@@ -153,8 +163,9 @@ pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> 
     wave.verified_nodes().find_map(|(node, entry)| {
         let traffic = NodeTraffic::of(round.fleet, node)?;
         let dropped_at = entry.finished_at?;
-        is_watch_open(&traffic, entry.dispatched_at?, dropped_at, round.now)
-            .then(|| waiting_on_traffic(round, node, dropped_at))
+        let time = WatchTime::of_operation(round, dropped_at);
+        let is_open = is_watch_open(&traffic, entry.dispatched_at?, dropped_at, round.now);
+        (is_open && !time.is_over()).then(|| time.wait_for(&Need::Requests, Some(node)))
     })
 }
 
@@ -171,14 +182,4 @@ fn is_watch_open(
     let has_seen_enough = traffic.history.until >= served_at.plus_ms(BRIEF_WATCH_MS)
         || traffic.history.since(served_at).requests >= WATCH_REQUESTS;
     traffic.is_busy(changed_at, now) && !is_overdue && !has_seen_enough
-}
-
-fn waiting_on_traffic(round: &PlanningRound<'_>, node: &NodeId, since: Timestamp) -> WaitingOn {
-    let plugin = &round.operation.plugin;
-    WaitingOn {
-        node: Some(node.clone()),
-        reason: Code::WATCHING_TRAFFIC,
-        message: format!("watching what clients get without {plugin}"),
-        since,
-    }
 }

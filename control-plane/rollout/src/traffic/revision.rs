@@ -20,21 +20,20 @@ use kctl_core::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOut
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_shared::codes::Code;
-use kctl_shared::name::GroupName;
-use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::judged_node::JudgedNode;
+use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::node_traffic::{NodeChange, NodeTraffic};
 use super::summary;
 use super::verdict::change::Change;
 use super::verdict::finding::{self, Finding, Harm};
 use super::verdict::{self};
-use super::watch::{BRIEF_WATCH_MS, WatchLength};
+use super::watch::{BRIEF_WATCH_MS, Need, WatchLength, WatchTime};
 use crate::fleet::{Fleet, Liveness};
-use crate::propagation::check_propagation;
+use crate::propagation::{check_propagation, wait_for_workers};
 use crate::waiting::WaitingOn;
 use crate::{database, route_watches};
 
@@ -83,6 +82,8 @@ pub(crate) fn evaluate_watch(
         key: route_watches::revision_key(group, revision),
         has_routes: !record.scopes.is_empty(),
         check: record.check,
+        max_watch_ms: record.max_watch_ms,
+        writer: configs.applier.as_ref().map(|(node, _)| node),
         checks_denials: revision.checks_denials(),
         superseded_at: configs.revision(revision.number + 1).map(|next| next.at),
         changed_at,
@@ -115,9 +116,7 @@ pub(crate) fn evaluate_watch(
         .or_else(|| watch.check_database())
         .or_else(|| watch.check_served());
     if denials.is_none() || suspects_harm_to_undo(&judged_nodes) {
-        waiting = waiting
-            .or_else(|| watch.check_enough_traffic(&judged_nodes))
-            .or_else(|| watch.check_routes(&judged_nodes));
+        waiting = waiting.or_else(|| watch.check_traffic(&judged_nodes));
     }
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
@@ -140,6 +139,8 @@ struct OpenWatch<'a> {
     has_routes: bool,
     /// Whether harm is ignored, only reported, or undoes the revision.
     check: TrafficCheck,
+    max_watch_ms: Option<u64>,
+    writer: Option<&'a NodeId>,
     checks_denials: bool,
     /// When the next revision came.
     superseded_at: Option<Timestamp>,
@@ -165,7 +166,7 @@ impl<'a> OpenWatch<'a> {
     /// in it.
     fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
         let changed_at = self.changed_at;
-        let node_served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
+        let node_served_at = traffic.find_served_at(self.written_at, self.writer);
         let change = NodeChange {
             group: self.group,
             key: &self.key,
@@ -241,8 +242,12 @@ impl<'a> OpenWatch<'a> {
             .state
             .nodes_of(self.group)
             .any(|(node, _)| self.fleet.liveness(node, self.now) == Liveness::Unknown);
-        is_report_missing
-            .then(|| self.waiting_on(Code::IN_PROGRESS, "the nodes are about to report".into()))
+        is_report_missing.then(|| WaitingOn {
+            node: None,
+            reason: Code::IN_PROGRESS,
+            message: "the nodes are about to report".into(),
+            since: self.written_at,
+        })
     }
 
     /// A node gets the revision from its database, so the watch waits during an outage.
@@ -256,26 +261,39 @@ impl<'a> OpenWatch<'a> {
     /// Waits until the workers of the busy nodes have the revision, and then those of idle nodes.
     fn check_served(&self) -> Option<WaitingOn> {
         if self.now < self.group_served_at() {
-            let seconds = self.config_delay_ms().div_ceil(1000);
-            let message = format!("up to {seconds} s until every node serves the revision");
-            return Some(self.waiting_on(Code::WATCHING_TRAFFIC, message));
+            return Some(wait_for_workers(self.written_at, self.config_delay_ms()));
         }
         // Idle nodes, too, need time to learn what one node has written to their database.
-        let configs = &self.state.groups.get(self.group)?.configs;
-        let writer = configs.applier.as_ref().map(|(node, _)| node);
         check_propagation(
             self.state,
             self.fleet,
             self.now,
             self.group,
-            writer,
+            self.writer,
             self.written_at,
         )
     }
 
+    fn check_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+        let time = WatchTime::new(
+            self.state,
+            self.group,
+            self.max_watch_ms,
+            self.group_served_at(),
+            self.now,
+        );
+        if time.is_over() {
+            return None;
+        }
+        let need = self
+            .find_need_on_nodes(nodes)
+            .max(self.find_need_on_routes(nodes, time))?;
+        Some(time.wait_for(&need, None))
+    }
+
     /// Waits for at most [`WATCH_MS`] after `served_at`. Unless harm is suspected, the wait ends
     /// earlier: once the busy nodes have served enough requests, or have served for long enough.
-    fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+    fn find_need_on_nodes(&self, nodes: &[JudgedNode<'_>]) -> Option<Need> {
         let served_at = self.group_served_at();
         let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);
         if self.check == TrafficCheck::Off || self.busy_nodes.is_empty() || is_overdue {
@@ -285,22 +303,29 @@ impl<'a> OpenWatch<'a> {
         let is_harm_suspected = nodes
             .iter()
             .flat_map(|node| &node.findings)
-            .any(Finding::is_suspected);
-        let has_seen_enough =
-            self.has_watched_long_enough(served_at) || self.has_enough_requests(served_at);
-        if has_seen_enough && !is_harm_suspected {
-            return None;
+            .any(Finding::awaits_node);
+        if is_harm_suspected {
+            return Some(Need::Proof);
         }
-        Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+        let has_seen_enough =
+            self.has_watched_long_enough(nodes, served_at) || self.has_enough_requests(served_at);
+        (!has_seen_enough).then_some(Need::Requests)
     }
 
     /// Whether the reports of all busy nodes reach to the end of the watch.
-    fn has_watched_long_enough(&self, served_at: Timestamp) -> bool {
-        // Most workers had the revision well before `served_at`, so the delay counts as watched
-        // time.
-        let remaining_ms = WATCH_MS
-            .saturating_sub(self.config_delay_ms())
-            .max(BRIEF_WATCH_MS);
+    fn has_watched_long_enough(&self, nodes: &[JudgedNode<'_>], served_at: Timestamp) -> bool {
+        let has_blind_node = nodes
+            .iter()
+            .any(|node| node.traffic.is_busy(self.changed_at, self.now) && !node.counts_by_route());
+        let remaining_ms = if has_blind_node {
+            // Most workers had the revision well before `served_at`, so the delay counts as watched
+            // time.
+            WATCH_MS
+                .saturating_sub(self.config_delay_ms())
+                .max(BRIEF_WATCH_MS)
+        } else {
+            BRIEF_WATCH_MS
+        };
         let end = served_at.plus_ms(remaining_ms);
         self.busy_nodes.iter().all(|node| node.history.until >= end)
     }
@@ -316,19 +341,19 @@ impl<'a> OpenWatch<'a> {
 
     /// Waits for the requests that are coming on the revision's routes, but only if harm could
     /// still undo the revision, or make it a problem.
-    fn check_routes(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+    fn find_need_on_routes(&self, nodes: &[JudgedNode<'_>], time: WatchTime) -> Option<Need> {
         if self.check != TrafficCheck::Enforce || !self.has_routes {
             return None;
         }
-        let watched_ms = self.now.since(self.group_served_at());
-        let is_open = nodes.iter().any(|node| {
-            node.awaits_routes(WatchLength::Full, watched_ms, self.now, |harm| {
-                self.awaits_proof_of(harm)
-            })
-        });
-        let seconds = ROUTE_WATCH_MS / 1000;
-        let message = format!("watching what clients get on its routes, for at most {seconds} s");
-        is_open.then(|| self.waiting_on(Code::WATCHING_TRAFFIC, message))
+        let is_relevant = |harm| self.awaits_proof_of(harm);
+        find_need_on_routes(
+            self.state,
+            nodes,
+            &[],
+            WatchLength::Full,
+            time,
+            &is_relevant,
+        )
     }
 
     fn awaits_proof_of(&self, harm: Harm) -> bool {
@@ -388,18 +413,12 @@ impl<'a> OpenWatch<'a> {
     fn config_delay_ms(&self) -> u64 {
         self.busy_nodes
             .iter()
-            .map(|node| node.report.config_delay_ms)
+            .map(|node| {
+                node.find_served_at(self.written_at, self.writer)
+                    .since(self.written_at)
+            })
             .max()
             .unwrap_or_default()
-    }
-
-    fn waiting_on(&self, reason: Code, message: String) -> WaitingOn {
-        WaitingOn {
-            node: None,
-            reason,
-            message,
-            since: self.written_at,
-        }
     }
 }
 

@@ -1,19 +1,25 @@
 //! The rules of a *watch*: for how long a wave waits for traffic on a node that has loaded a
 //! release, and which nodes it is compared with (its *peers*).
 //!
-//! A watch ends after [`WATCH_REQUESTS`] requests or at its time limit, whichever comes first.
-//! If the release seems to harm requests, the watch is extended to [`WATCH_MS`]. [`RouteWatch`]
-//! has the rules for single routes, which may need longer.
+//! Each node is watched for [`WATCH_REQUESTS`] requests or up to a time limit. If the release seems
+//! to harm requests, that is extended to [`WATCH_MS`]. [`RouteWatch`] has the rules for the routes
+//! of the change, on all nodes together.
 //!
 //! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run
 //! them.
 
+mod forecast;
+mod need;
 mod routes;
+mod sample;
 
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
+pub(super) use forecast::predict_requests;
+pub use need::Need;
+pub(super) use need::WatchTime;
 pub use routes::RouteWatch;
-pub(super) use routes::{ROUTE_REQUESTS, predict_requests};
+pub use sample::WatchedNode;
 
 /// The limit of a brief watch: enough to find what fails on one node alone.
 pub(super) const BRIEF_WATCH_MS: u64 = 1_500;
@@ -26,19 +32,12 @@ pub enum WatchLength {
     Brief,
 }
 
-impl WatchLength {
-    pub fn limit_ms(self) -> u64 {
-        match self {
-            Self::Full => WATCH_MS,
-            Self::Brief => BRIEF_WATCH_MS,
-        }
-    }
-}
-
 /// How far the watch of one node has got.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchProgress {
     pub length: WatchLength,
+    /// The agent counts by route, so a [`RouteWatch`] waits for the requests that run the plugin.
+    pub counts_by_route: bool,
     pub watched_ms: u64,
     /// `None` if the agent cannot count requests.
     pub requests: Option<u64>,
@@ -49,13 +48,21 @@ pub struct WatchProgress {
 }
 
 impl WatchProgress {
-    /// Whether the wave still waits for this node. Judges the traffic only if the result matters.
-    pub fn is_open(self, is_harm_suspected: impl FnOnce() -> bool) -> bool {
-        self.needs_more_traffic() || (self.can_be_extended() && is_harm_suspected())
+    /// Returns what the wave still waits for on this node.
+    pub fn find_need(self, is_harm_suspected: bool) -> Option<Need> {
+        if is_harm_suspected && self.can_be_extended() {
+            return Some(Need::Proof);
+        }
+        self.needs_more_traffic().then_some(Need::Requests)
     }
 
     fn needs_more_traffic(self) -> bool {
-        let has_time_left = self.watched_ms < self.length.limit_ms();
+        let limit_ms = if self.length == WatchLength::Full && !self.counts_by_route {
+            WATCH_MS
+        } else {
+            BRIEF_WATCH_MS
+        };
+        let has_time_left = self.watched_ms < limit_ms;
         let has_enough_requests = self.requests.is_some_and(|count| count >= WATCH_REQUESTS);
         self.is_plugin_in_use && has_time_left && !has_enough_requests
     }

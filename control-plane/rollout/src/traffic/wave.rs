@@ -23,16 +23,16 @@ use kctl_core::state::batch;
 use kctl_core::state::operation::{
     NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck,
 };
-use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
-use kctl_shared::routes::ROUTE_WATCH_MS;
-use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{WATCH_MS, Watch};
 
+use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::release::ReleaseTraffic;
 use super::removal;
 use super::verdict::finding::Harm;
-use super::watch::{WatchLength, WatchProgress};
+use super::watch::{Need, WatchLength, WatchProgress, WatchTime};
 use crate::batch::waiting_on_batch;
 use crate::fleet::Liveness;
 use crate::round::PlanningRound;
@@ -80,7 +80,7 @@ fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<Waiti
     None
 }
 
-/// Returns the wait for the first node of the wave whose watch is still open.
+/// Returns the wait for a node of the wave, or for requests on the plugin's routes.
 fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     // A user can end the wait with `kctl operation promote`.
@@ -96,30 +96,39 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
         length: choose_watch_length(round),
         is_plugin_in_use: is_plugin_in_use(round),
     };
-    let plugin = &operation.plugin;
-    let open_node = wave
-        .verified_nodes()
-        .find(|(node, entry)| wave_watch.is_open(node, entry));
-    let wait_for = |node: &NodeId, entry: &NodeStep, message| WaitingOn {
-        node: Some(node.clone()),
-        reason: Code::WATCHING_TRAFFIC,
-        message,
-        since: entry.finished_at.unwrap_or(round.now),
-    };
-    if let Some((node, entry)) = open_node {
-        let seconds = wave_watch.length.limit_ms().div_ceil(1000);
-        let message = format!(
-            "watching what clients get from {plugin}, for {WATCH_REQUESTS} requests or {seconds} s"
-        );
-        return Some(wait_for(node, entry, message));
+
+    let mut waits = Vec::new();
+    let mut judged_nodes = Vec::new();
+    let mut last_start = None;
+    for (node, entry) in wave.verified_nodes() {
+        if round.fleet.liveness(node, round.now) == Liveness::Lost {
+            continue;
+        }
+        let started_at = find_watch_start(round, node, entry);
+        let time = WatchTime::of_operation(round, started_at);
+        let judged = wave_watch.traffic.judge(node);
+        if let Some(need) = wave_watch.find_need_on_node(node, entry, judged.as_ref(), time) {
+            waits.push((need, node, time));
+        }
+        judged_nodes.extend(judged);
+        last_start = last_start.max(Some((started_at, node)));
     }
 
-    // No node as a whole is watched any more, but a single route may need more time.
-    let (node, entry) = wave_watch.find_open_route_watch(wave)?;
-    let seconds = ROUTE_WATCH_MS / 1000;
-    let message =
-        format!("watching what clients get on the routes of {plugin}, for at most {seconds} s");
-    Some(wait_for(node, entry, message))
+    let (started_at, last_node) = last_start?;
+    let time = WatchTime::of_operation(round, started_at);
+    if let Some(need) = wave_watch.find_need_on_routes(&judged_nodes, time) {
+        waits.push((need, last_node, time));
+    }
+    let (need, node, time) = waits.iter().max_by_key(|(need, ..)| need)?;
+    Some(time.wait_for(need, Some(node)))
+}
+
+/// A watch starts when the node is verified, and again after an outage of Kong's database.
+fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> Timestamp {
+    let verified_at = entry.finished_at.unwrap_or(round.now);
+    round.current_report(node).map_or(verified_at, |report| {
+        verified_at.max(report.database_changed_at)
+    })
 }
 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
@@ -148,75 +157,58 @@ struct WaveWatch<'a> {
 }
 
 impl WaveWatch<'_> {
-    /// Whether the wave still waits for traffic on this node.
-    fn is_open(&self, node: &NodeId, entry: &NodeStep) -> bool {
+    fn find_need_on_node(
+        &self,
+        node: &NodeId,
+        entry: &NodeStep,
+        judged: Option<&JudgedNode<'_>>,
+        time: WatchTime,
+    ) -> Option<Need> {
         let round = self.round;
-        if round.fleet.liveness(node, round.now) == Liveness::Lost || self.is_overdue(node, entry) {
-            return false;
+        let is_overdue = time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS;
+        if is_overdue {
+            return None;
         }
         let Some(watch) = reported_watch(round, node, entry) else {
             // After a restart of the agent or an election, the report is still to come.
             let is_report_pending = entry
                 .grant
                 .is_some_and(|grant| round.answer(node, grant).is_none());
-            return self.is_plugin_in_use && is_report_pending;
+            return (self.is_plugin_in_use && is_report_pending).then_some(Need::Requests);
         };
         // The agent reports no time for a node that it knows to be idle. No traffic will come.
-        let Some(watched_ms) = watch.watched_ms else {
-            return false;
-        };
-
+        let watched_ms = watch.watched_ms?;
+        if time.is_over() {
+            return None;
+        }
         let progress = WatchProgress {
             length: self.length,
+            counts_by_route: judged.is_some_and(JudgedNode::counts_by_route),
             watched_ms,
             requests: watch.requests,
             is_plugin_in_use: self.is_plugin_in_use,
             // Peers are the nodes that this one is compared with. Their reports may be late.
             has_lagging_peer: self.traffic.has_lagging_peer(node),
         };
-        let needs_more_evidence = || is_enforced(round) && self.traffic.is_harm_suspected(node);
-        progress.is_open(needs_more_evidence)
+        let is_harm_suspected = judged.is_some_and(|judged| self.traffic.is_harm_suspected(judged));
+        progress.find_need(is_enforced(round) && is_harm_suspected)
     }
 
-    /// Finds a node on which the wave still waits for requests on the plugin's routes.
-    fn find_open_route_watch<'w>(&self, wave: &'w Step) -> Option<(&'w NodeId, &'w NodeStep)> {
-        let round = self.round;
-        if !is_enforced(round) || !self.is_plugin_in_use {
+    fn find_need_on_routes(&self, nodes: &[JudgedNode<'_>], time: WatchTime) -> Option<Need> {
+        if !is_enforced(self.round) || !self.is_plugin_in_use || time.is_over() {
             return None;
         }
-        wave.verified_nodes()
-            .find(|(node, entry)| self.awaits_routes(node, entry))
-    }
-
-    fn awaits_routes(&self, node: &NodeId, entry: &NodeStep) -> bool {
-        let round = self.round;
-        if round.fleet.liveness(node, round.now) == Liveness::Lost {
-            return false;
-        }
-        let Some(assessment) = self.traffic.judge(node) else {
-            return false;
-        };
-        let length = self.traffic.choose_route_watch(&assessment);
-        let watched_ms = self.measure_watched_ms(node, entry);
+        let earlier = self.traffic.list_nodes_of_earlier_waves();
         // The user may have allowed some kinds of harm with `--accept`.
         let could_fail_node = |harm: Harm| !self.traffic.is_accepted(harm);
-        assessment.awaits_routes(length, watched_ms, round.now, could_fail_node)
-    }
-
-    /// Whether the watch has overrun its limit by more than a node may take for its whole change.
-    fn is_overdue(&self, node: &NodeId, entry: &NodeStep) -> bool {
-        self.measure_watched_ms(node, entry)
-            > self.round.operation.policy.node_deadline_ms + self.length.limit_ms()
-    }
-
-    /// The time since the node was verified. It starts over after an outage of Kong's database.
-    fn measure_watched_ms(&self, node: &NodeId, entry: &NodeStep) -> u64 {
-        let round = self.round;
-        let verified_at = entry.finished_at.unwrap_or(round.now);
-        let started_at = round.current_report(node).map_or(verified_at, |report| {
-            verified_at.max(report.database_changed_at)
-        });
-        round.now.since(started_at)
+        find_need_on_routes(
+            self.round.state,
+            nodes,
+            &earlier,
+            self.length,
+            time,
+            &could_fail_node,
+        )
     }
 }
 

@@ -4,8 +4,12 @@ use kctl_rollout::traffic::verdict::change::Change;
 use kctl_rollout::traffic::verdict::finding::Finding;
 use kctl_rollout::traffic::verdict::judge;
 use kctl_rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
-use kctl_rollout::traffic::watch::{PeerCandidates, RouteWatch, WatchLength, WatchProgress};
-use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
+use kctl_rollout::traffic::watch::{
+    PeerCandidates, RouteWatch, WatchLength, WatchProgress, WatchedNode,
+};
+use kctl_shared::routes::{
+    ROUTE_WATCH_MS, RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet,
+};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, SLICE_MS, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
@@ -60,7 +64,7 @@ fn draw_answers(
 
 fn select_plugin_routes(scenario: &Scenario) -> RouteSet {
     let mut set = RouteSet::default();
-    for (key, _) in (0..)
+    for (key, route) in (0..)
         .zip(&scenario.routes)
         .filter(|(_, route)| route.has_plugin)
     {
@@ -71,6 +75,13 @@ fn select_plugin_routes(scenario: &Scenario) -> RouteSet {
         };
         set.members.insert(key, label);
         set.route_count += 1;
+        let pool = set.pools.entry(route.config).or_default();
+        pool.name = format!("service s{}", route.config);
+        pool.members.push(key);
+    }
+    set.pools.retain(|_, pool| pool.members.len() > 1);
+    for key in set.pools.values().flat_map(|pool| &pool.members) {
+        set.members.get_mut(key).unwrap().is_pooled = true;
     }
     set
 }
@@ -252,35 +263,63 @@ impl Rollout {
         Ok(())
     }
 
-    fn is_watch_over(&self, node: usize, length: WatchLength) -> bool {
-        let started_at = self.reloaded_at[node].unwrap() + SLICE_MS;
-        let progress = WatchProgress {
-            length,
-            watched_ms: self.now.saturating_sub(started_at),
-            requests: Some(self.history(node).since(Timestamp(started_at)).requests),
-            is_plugin_in_use: true,
-            has_lagging_peer: false,
+    fn list_watched(&self, nodes: &[usize]) -> Vec<WatchedNode<'_>> {
+        let watched = nodes.iter().filter_map(|node| {
+            let changed_at = Timestamp(self.reloaded_at[*node]?);
+            Some(WatchedNode {
+                routes: self.routes(*node)?,
+                changed_at,
+                served_at: changed_at,
+                reverted: Vec::new(),
+            })
+        });
+        watched.collect()
+    }
+
+    fn is_watch_over(&self, wave: &[usize], earlier: &[usize]) -> bool {
+        let length = if earlier.is_empty() {
+            WatchLength::Full
+        } else {
+            WatchLength::Brief
         };
-        let changed_at = Timestamp(self.reloaded_at[node].unwrap());
-        let route_watch = self.routes(node).map(|node| RouteWatch {
-            node,
+        let mut findings = Vec::new();
+        let mut watched_ms = 0;
+        for node in wave {
+            let started_at = self.reloaded_at[*node].unwrap() + SLICE_MS;
+            watched_ms = self.now.saturating_sub(started_at);
+            let progress = WatchProgress {
+                length,
+                counts_by_route: !self.scenario.routes.is_empty(),
+                watched_ms,
+                requests: Some(self.history(*node).since(Timestamp(started_at)).requests),
+                is_plugin_in_use: true,
+                has_lagging_peer: false,
+            };
+            let on_node = self.findings(*node);
+            if progress
+                .find_need(on_node.iter().any(Finding::awaits_node))
+                .is_some()
+            {
+                return false;
+            }
+            findings.extend(on_node);
+        }
+        let watch = RouteWatch {
+            nodes: &self.list_watched(wave),
+            findings: findings.iter().collect(),
+            earlier: &self.list_watched(earlier),
+            is_relevant: &|_| true,
             length,
-            changed_at,
-            served_at: changed_at,
-            watched_ms: progress.watched_ms,
+            watched_ms,
             now: Timestamp(self.now),
-        });
-        let awaits_routes = route_watch.is_some_and(|watch| {
-            watch.is_open(|| self.findings(node).iter().any(Finding::awaits_route))
-        });
-        !awaits_routes
-            && !progress.is_open(|| self.findings(node).iter().any(Finding::is_suspected))
+        };
+        watched_ms >= ROUTE_WATCH_MS || watch.find_need().is_none()
     }
 
     pub fn run_first_wave(&mut self) -> Result<(), Finding> {
         self.run_until(|rollout| rollout.now >= BASELINE_MS)?;
         self.reload(CANARY);
-        self.run_until(|rollout| rollout.is_watch_over(CANARY, WatchLength::Full))
+        self.run_until(|rollout| rollout.is_watch_over(&[CANARY], &[]))
     }
 
     /// Runs a whole rollout. Returns the finding that stops it as an error.
@@ -293,10 +332,6 @@ impl Rollout {
             rollout.run_until(|rollout| rollout.now >= reload_end)?;
             rollout.reload(node);
         }
-        rollout.run_until(|rollout| {
-            SECOND_WAVE
-                .iter()
-                .all(|node| rollout.is_watch_over(*node, WatchLength::Brief))
-        })
+        rollout.run_until(|rollout| rollout.is_watch_over(&SECOND_WAVE, &[CANARY]))
     }
 }

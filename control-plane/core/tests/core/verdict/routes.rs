@@ -1,8 +1,6 @@
 //! Seeded rollouts on nodes that count by route.
 
 use kctl_rollout::traffic::verdict::finding::Harm;
-use kctl_shared::routes::ROUTE_WATCH_MS;
-use kctl_shared::timeline::SLICE_MS;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
@@ -58,6 +56,30 @@ fn with_global_plugin(mut scenario: Scenario, count: u32) -> Scenario {
     scenario
 }
 
+/// Spreads the requests of the first route over five routes with the same configuration.
+fn on_five_routes(mut scenario: Scenario) -> Scenario {
+    scenario.routes[0].share /= 5.0;
+    scenario.routes.extend([scenario.routes[0]; 4]);
+    scenario
+}
+
+/// Five requests a second on each node, on 30 routes of unequal traffic with six configurations.
+fn light_traffic(wrong_keys: f64) -> Scenario {
+    let total_weight: f64 = (1..=30).map(|rank| 1.0 / f64::from(rank)).sum();
+    let routes = (1..=30_u32).map(|rank| Route {
+        share: 1.0 / f64::from(rank) / total_weight,
+        config: u64::from(rank % 6),
+        wrong_keys,
+        ..Route::WHOLE_NODE
+    });
+    Scenario {
+        rates: [5.0; NODES],
+        usual: with_latency(5.0),
+        routes: routes.collect(),
+        ..Scenario::default()
+    }
+}
+
 /// Returns the harm that stops the first wave, and for how long the canary was watched.
 fn run_first_wave(scenario: Scenario, seed: u64) -> (Option<Harm>, u64) {
     let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(seed));
@@ -100,6 +122,38 @@ fn a_small_route_that_breaks_stops_the_first_wave() {
             let name = format!("{harm:?} at {rate} a second, {wrong_keys} of them wrong keys");
             assert_found_9_times_in_10(&name, harm, || small_route(rate, wrong_keys, release));
         }
+    }
+}
+
+#[test]
+fn a_broken_configuration_is_found_although_each_of_its_routes_is_rare() {
+    for (harm, release) in [
+        (Harm::ServerErrors, with_5xx(1.0)),
+        (Harm::Rejections, with_4xx(1.0)),
+    ] {
+        for rate in [1.0, 0.5] {
+            assert_found_9_times_in_10(&format!("{harm:?} on five routes at {rate}"), harm, || {
+                on_five_routes(small_route(rate, 0.0, release))
+            });
+        }
+    }
+    assert_found_9_times_in_10("open on five routes", Harm::Admissions, || {
+        on_five_routes(accepting_wrong_keys(1.0, 0.5))
+    });
+}
+
+#[test]
+fn a_few_usual_answers_end_the_watch_on_light_traffic() {
+    for wrong_keys in [0.0, 0.03, 0.2] {
+        let mut times_ms: Vec<_> = (0..100)
+            .map(|seed| run_first_wave(light_traffic(wrong_keys), seed).1)
+            .collect();
+        times_ms.sort_unstable();
+        println!(
+            "{wrong_keys} wrong keys: median {} ms, 9 in 10 within {} ms",
+            times_ms[50], times_ms[90]
+        );
+        assert!(times_ms[50] <= 7_000, "{wrong_keys}: {times_ms:?}");
     }
 }
 
@@ -175,11 +229,11 @@ fn an_earlier_outage_of_the_route_does_not_hide_harm() {
 }
 
 #[test]
-fn the_first_wave_waits_only_for_requests_that_are_coming() {
-    let longest_ms = ROUTE_WATCH_MS + SLICE_MS;
+fn the_first_wave_waits_only_for_requests_that_are_due_soon() {
     for (rate, expected_ms) in [
         (0.0, 0..=2_500),
-        (0.4, 5_000..=longest_ms),
+        (0.05, 0..=2_500),
+        (1.0, 2_000..=8_500),
         (90.0, 0..=2_500),
     ] {
         for seed in 0..10 {

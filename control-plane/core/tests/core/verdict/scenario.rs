@@ -91,6 +91,8 @@ pub struct Route {
     /// The part of its requests that have a wrong key, and get a 401.
     pub wrong_keys: f64,
     pub has_plugin: bool,
+    /// Routes with the same number share a configuration of the plugin.
+    pub config: u64,
     /// The release's effect applies here.
     pub is_harmed: bool,
     /// The trouble's effect applies here.
@@ -103,6 +105,7 @@ impl Route {
         share: 1.0,
         wrong_keys: 0.0,
         has_plugin: true,
+        config: 0,
         is_harmed: true,
         is_troubled: true,
     };
@@ -184,10 +187,12 @@ impl Scenario {
         let plugin_route = rng.random_range(0..count);
         let other_routes_with_plugin = pick(rng, &[0.0, 0.2, 1.0]);
         let upstreams = pick(rng, &[count, count, 10, 2]);
+        let configs = pick(rng, &[count, upstreams, 6, 1]);
         let routes = weights.iter().enumerate().map(|(index, weight)| Route {
             share: weight / total_weight,
             wrong_keys: pick(rng, &[0.0, 0.0, 0.05, 0.5, 1.0]),
             has_plugin: index == plugin_route || rng.random_bool(other_routes_with_plugin),
+            config: (index % configs) as u64,
             is_harmed: false,
             is_troubled: index % upstreams == plugin_route % upstreams,
         });

@@ -1,0 +1,108 @@
+//! Predicts the requests of a route. Its past *promises* some if they came steadily up to the
+//! change.
+//!
+//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
+//! and the last. A series is a list of spans.
+
+use kctl_shared::routes::{ROUTE_WATCH_MS, Series, Span};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{BURST_MS, REGULAR_BURSTS};
+
+use crate::traffic::verdict::routes::NodeRoutes;
+
+/// Older requests promise nothing.
+const PROMISING_MS: u64 = 120_000;
+/// Requests have stopped after this much silence, and after this multiple of their longest pause.
+const MIN_SILENCE_MS: u64 = 1_500;
+const OVERDUE_FACTOR: u64 = 3;
+/// The longest pause is taken from the spans of this many latest requests.
+const PAUSE_REQUESTS: u64 = 30;
+
+/// How many requests a series of `node` promises for the `ms` after a change.
+pub fn predict_requests(
+    node: NodeRoutes<'_>,
+    series: &Series,
+    changed_at: Timestamp,
+    ms: u64,
+) -> u64 {
+    let (past, _) = series.split_at(node.node_time(changed_at));
+    // The past ends at the node's last answer, because it may have been drained for the change.
+    count_promised(past, node.last_answer_before(changed_at), ms)
+}
+
+/// How many requests the `past` up to `end` promises for the next `ms`.
+pub(super) fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
+    let Some(last_request_at) = past.last().map(|span| span.last) else {
+        return 0;
+    };
+    let rhythm = Rhythm::measure(past, last_request_at, end);
+    let is_regular = rhythm.bursts >= REGULAR_BURSTS;
+    let has_stopped = end.since(last_request_at) > rhythm.max_silence_ms();
+    if !is_regular || has_stopped {
+        return 0;
+    }
+
+    // The spans come from an agent, and may be out of order.
+    let length_ms = end.max(last_request_at).since(rhythm.start).max(1);
+    rhythm.requests.saturating_mul(ms) / length_ms
+}
+
+/// How the latest requests of a series were spread over time.
+#[derive(Default)]
+struct Rhythm {
+    requests: u64,
+    /// When the first of them came.
+    start: Timestamp,
+    longest_pause_ms: u64,
+    /// Requests within [`BURST_MS`] of each other count as one burst.
+    bursts: usize,
+}
+
+impl Rhythm {
+    /// Goes back through `past` until it has seen enough requests, or they are too old at `end`.
+    fn measure(past: &[Span], last_request_at: Timestamp, end: Timestamp) -> Self {
+        let mut rhythm = Self {
+            start: last_request_at,
+            ..Self::default()
+        };
+        // A span counts as new bursts if it begins `BURST_MS` before the last counted span. This
+        // initial value lets the newest span count.
+        let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
+        for span in past.iter().rev() {
+            let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
+            if has_enough || end.since(span.last) >= PROMISING_MS {
+                break;
+            }
+            rhythm.add_earlier_span(span);
+            let is_separate_burst = later_burst_at.since(span.first) >= BURST_MS;
+            if is_separate_burst {
+                rhythm.bursts += count_bursts(span);
+                later_burst_at = span.first;
+            }
+        }
+        rhythm
+    }
+
+    fn add_earlier_span(&mut self, span: &Span) {
+        let answers = span.counts.answers();
+        let pauses_within = answers.saturating_sub(1).max(1);
+        let mean_pause_ms = span.last.since(span.first) / pauses_within;
+        let pause_after_ms = self.start.since(span.last);
+        self.longest_pause_ms = self.longest_pause_ms.max(mean_pause_ms).max(pause_after_ms);
+        self.requests += answers;
+        self.start = span.first;
+    }
+
+    fn max_silence_ms(&self) -> u64 {
+        self.longest_pause_ms
+            .saturating_mul(OVERDUE_FACTOR)
+            .clamp(MIN_SILENCE_MS, ROUTE_WATCH_MS)
+    }
+}
+
+/// Assumes that the span's answers are spread evenly: one burst at its start, and another after
+/// each [`BURST_MS`], as far as it has answers.
+fn count_bursts(span: &Span) -> usize {
+    let max_bursts = 1 + span.last.since(span.first) / BURST_MS;
+    span.counts.answers().min(max_bursts) as usize
+}

@@ -1,0 +1,89 @@
+//! What a watch waits for and for how long at most, and the line that tells the user.
+
+use kctl_core::state::model::ClusterState;
+use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::time::Timestamp;
+
+use super::BRIEF_WATCH_MS;
+use crate::round::PlanningRound;
+use crate::waiting::WaitingOn;
+
+/// Ordered by how much they tell the user.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    Requests,
+    /// Each place is a route or a pool, such as "service shop".
+    RequestsOn(Vec<String>),
+    /// Some answers were unusual.
+    Proof,
+}
+
+/// The time that a watch has.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::traffic) struct WatchTime {
+    started_at: Timestamp,
+    pub now: Timestamp,
+    limit_ms: u64,
+}
+
+impl WatchTime {
+    /// The change's `max_watch_ms` takes precedence over the group's.
+    pub fn new(
+        state: &ClusterState,
+        group: &GroupName,
+        max_watch_ms: Option<u64>,
+        started_at: Timestamp,
+        now: Timestamp,
+    ) -> Self {
+        let of_group = state.groups.get(group).and_then(|group| group.max_watch_ms);
+        let limit_ms = max_watch_ms.or(of_group).unwrap_or(ROUTE_WATCH_MS);
+        Self {
+            started_at,
+            now,
+            limit_ms,
+        }
+    }
+
+    pub fn of_operation(round: &PlanningRound<'_>, started_at: Timestamp) -> Self {
+        let operation = round.operation;
+        Self::new(
+            round.state,
+            &operation.group,
+            operation.policy.max_watch_ms,
+            started_at,
+            round.now,
+        )
+    }
+
+    pub fn watched_ms(self) -> u64 {
+        self.now.since(self.started_at)
+    }
+
+    pub fn is_over(self) -> bool {
+        self.watched_ms() >= self.limit_ms
+    }
+
+    pub fn wait_for(self, need: &Need, node: Option<&NodeId>) -> WaitingOn {
+        // Every watch takes this long, and a node is often slow in its first moments.
+        let extended_at = self.started_at.plus_ms(BRIEF_WATCH_MS);
+        let mut since = self.started_at;
+        let evidence = match need {
+            Need::Proof if self.now >= extended_at => {
+                since = extended_at;
+                "more requests, to tell whether some unusual answers are chance".to_owned()
+            }
+            Need::Requests | Need::Proof => "a few requests".to_owned(),
+            Need::RequestsOn(places) => format!("requests on {}", join_names(places)),
+        };
+        let seconds = self.limit_ms.div_ceil(1000);
+        WaitingOn {
+            node: node.cloned(),
+            reason: Code::WATCHING_TRAFFIC,
+            message: format!("waiting for {evidence}, for at most {seconds} s"),
+            since,
+        }
+    }
+}

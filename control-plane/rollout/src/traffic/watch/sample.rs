@@ -1,0 +1,141 @@
+//! Sums up what the changed nodes have seen of a route, or of a sum of routes. All these nodes run
+//! the same code, so an answer on one of them counts for all.
+
+use std::ops::Range;
+
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::WATCH_MS;
+
+use super::forecast::{count_promised, predict_requests};
+use crate::traffic::verdict::routes::{NodeRoutes, Subject};
+
+/// The pasts of more nodes cost time, and add nothing to a forecast.
+const MAX_PASTS: usize = 16;
+const MINUTE_MS: u64 = 60_000;
+
+/// A node that has the change. Times are on the leader's clock.
+#[derive(Clone, Debug)]
+pub struct WatchedNode<'a> {
+    pub routes: NodeRoutes<'a>,
+    pub changed_at: Timestamp,
+    /// Since when every worker has the change.
+    pub served_at: Timestamp,
+    /// When earlier changes were in effect that were rolled back or undone.
+    pub reverted: Vec<Range<Timestamp>>,
+}
+
+impl WatchedNode<'_> {
+    /// Whether the node is busy, or gets rare but regular requests.
+    pub(super) fn has_traffic(&self, now: Timestamp) -> bool {
+        let routes = self.routes;
+        if routes.report.busy {
+            return true;
+        }
+        // An answer is recent if it came after the change, and within the last `WATCH_MS`.
+        let cutoff = routes.node_time(self.changed_at.max(now.minus_ms(WATCH_MS)));
+        let has_recent_answer = routes
+            .all
+            .spans
+            .last()
+            .is_some_and(|span| span.last > cutoff);
+        has_recent_answer
+            && count_promised(&routes.all.spans, routes.node_time(now), ROUTE_WATCH_MS) > 0
+    }
+
+    pub(super) fn sum_since(&self, subject: Subject, time: Timestamp) -> RouteCounts {
+        let series = self.routes.series(subject);
+        series
+            .map(|series| series.since(self.routes.node_time(time)))
+            .unwrap_or_default()
+    }
+
+    /// For how long the node has served the change. That begins with an answer, because a drained
+    /// node gets no requests.
+    fn measure_served_ms(&self) -> u64 {
+        let (_, spans) = self
+            .routes
+            .all
+            .split_at(self.routes.node_time(self.served_at));
+        spans
+            .first()
+            .map_or(0, |span| self.measure_age_ms(span.first))
+    }
+
+    fn measure_age_ms(&self, node_time: Timestamp) -> u64 {
+        self.routes
+            .node_time(self.routes.complete_until())
+            .since(node_time)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sample {
+    pub before: RouteCounts,
+    /// The answers that surely met the change. Only these can show that all is well.
+    pub served: RouteCounts,
+    /// Also those while the workers took the change up. They can show harm.
+    pub since_change: RouteCounts,
+    /// The longest time for which one node of the subject has served the change.
+    pub served_ms: u64,
+    /// The time since the latest answer.
+    pub silent_ms: u64,
+    promised_per_minute: u64,
+}
+
+impl Sample {
+    /// Sums the answers of the `nodes` that are waited for. The `earlier` nodes, which have passed
+    /// their watch, add only to `served` and `served_ms`.
+    pub fn collect(
+        subject: Subject,
+        nodes: &[WatchedNode<'_>],
+        earlier: &[WatchedNode<'_>],
+    ) -> Self {
+        let mut sample = Self {
+            silent_ms: u64::MAX,
+            ..Self::default()
+        };
+        let mut past_count = 0;
+        for (index, node) in nodes.iter().chain(earlier).enumerate() {
+            let Some(series) = node.routes.series(subject) else {
+                continue;
+            };
+            let Some(latest) = series.spans.last() else {
+                continue;
+            };
+            sample.served += node.sum_since(subject, node.served_at);
+            sample.served_ms = sample.served_ms.max(node.measure_served_ms());
+            let is_earlier = index >= nodes.len();
+            if is_earlier {
+                continue;
+            }
+
+            sample.since_change += node.sum_since(subject, node.changed_at);
+            sample.silent_ms = sample.silent_ms.min(node.measure_age_ms(latest.last));
+            if past_count < MAX_PASTS {
+                past_count += 1;
+                sample.before += node
+                    .routes
+                    .measure_past(subject, node.changed_at, &node.reverted);
+                sample.promised_per_minute +=
+                    predict_requests(node.routes, series, node.changed_at, MINUTE_MS);
+            }
+        }
+        sample
+    }
+
+    /// Whether requests come at least once in `pause_ms`.
+    pub fn is_due_within(&self, pause_ms: u64) -> bool {
+        self.count_promised(pause_ms) >= 1.0
+    }
+
+    /// The same for a kind of answers, of which the past has `count_before`.
+    pub fn is_kind_due_within(&self, count_before: u32, pause_ms: u64) -> bool {
+        let share = f64::from(count_before) / self.before.answers().max(1) as f64;
+        share * self.count_promised(pause_ms) >= 1.0
+    }
+
+    fn count_promised(&self, ms: u64) -> f64 {
+        self.promised_per_minute as f64 * ms as f64 / MINUTE_MS as f64
+    }
+}

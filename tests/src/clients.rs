@@ -111,7 +111,7 @@ impl Clients {
 }
 
 /// Costs far less processor time than a request through an HTTP client.
-fn send_bare_request(url: &str, headers: &str) -> Option<u16> {
+pub(crate) fn send_bare_request(url: &str, headers: &str) -> Option<u16> {
     let (address, path) = url.strip_prefix("http://")?.split_once('/')?;
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;

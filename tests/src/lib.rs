@@ -14,6 +14,7 @@ pub mod container;
 pub mod daemon;
 pub mod database;
 mod dev_node;
+pub mod everyday;
 pub mod exit_code;
 pub mod extra_nodes;
 pub mod go;

@@ -27,8 +27,8 @@ use kctl_tests::cluster::use_kctl_binary;
 use crate::harness::report::Report;
 use crate::harness::{RealKong, commands, machine};
 use crate::parts::{
-    agent, configs, dashboard, declarative, fanout, local, memory, plan, rehearsal, resolve,
-    rollout, start, throws, traffic, unpack, writes,
+    agent, configs, dashboard, declarative, everyday, fanout, local, memory, plan, rehearsal,
+    resolve, rollout, start, throws, traffic, unpack, writes,
 };
 
 /// The allocator of kctl, for the parts that call its libraries in this process.
@@ -48,6 +48,8 @@ enum Part {
     Rollout,
     /// The time that a rehearsal adds to an upgrade, and that of `plugin try`.
     Rehearsal,
+    /// The time that the checks on traffic add to changes, with 30 routes and light traffic.
+    Everyday,
     /// The time that --local adds to an install.
     Local,
     /// How long clients get errors from an upgrade that throws.
@@ -87,12 +89,12 @@ struct Args {
     /// program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, rehearsal, local, throws, traffic, start, configs and
-    /// declarative; the stand-in by default.
+    /// A real Kong for agent, rollout, rehearsal, everyday, local, throws, traffic, start, configs
+    /// and declarative; the stand-in by default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, rehearsal, local, throws, traffic, configs and declarative with
-    /// a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, rehearsal, everyday, local, throws, traffic, configs and
+    /// declarative with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
@@ -199,6 +201,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
     match part {
         Part::Rollout
         | Part::Rehearsal
+        | Part::Everyday
         | Part::Local
         | Part::Throws
         | Part::Traffic
@@ -211,6 +214,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
         Part::Agent => agent::run(report, kong, rounds_or(10)),
         Part::Rollout => rollout::run(report, real_kong, rounds_or(3)),
         Part::Rehearsal => rehearsal::run(report, real_kong, rounds_or(3)),
+        Part::Everyday => everyday::run(report, real_kong, rounds_or(3)),
         Part::Local => local::run(report, real_kong, rounds_or(3)),
         Part::Throws => throws::run(report, real_kong, rounds_or(3)),
         Part::Traffic => traffic::run(report, real_kong),

@@ -6,6 +6,7 @@ pub mod agent;
 pub mod configs;
 pub mod dashboard;
 pub mod declarative;
+pub mod everyday;
 pub mod fanout;
 pub mod local;
 pub mod memory;

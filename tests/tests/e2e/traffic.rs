@@ -6,6 +6,7 @@
 mod client_text;
 mod database_outage;
 mod denials;
+mod everyday;
 mod groupwide;
 mod lua_errors;
 mod rehearsal;

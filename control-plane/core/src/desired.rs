@@ -19,7 +19,7 @@ use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
 use kctl_shared::spec::{Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy};
 
 use self::plugin::{installed_release, plugin_spec};
-use self::tasks::{choose_entity_task, config_task};
+use self::tasks::{choose_entity_task, config_task, list_more_tasks};
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{Accepted, Operation, StepKind};
 use crate::state::{find_conflict, leftovers};
@@ -88,10 +88,13 @@ fn add_group_state(
     // Signatures follow the staged releases, so the plugins must be complete by now.
     spec.signed = signature_policy(state, group, spec);
 
-    // Several operations may have a task for the node, which can take only one. A tie goes to the
+    // Several operations may have a task for the node, and one comes first. A tie goes to the
     // last plugin here, and to the first on a leaving node. Neither order may change, because
     // members of the control plane with different versions must derive the same spec.
     spec.task = choose_entity_task(state, group.plugins.values().rev(), node);
+    if let Some(first) = &spec.task {
+        spec.more_tasks = list_more_tasks(state, group, node, first);
+    }
     // Without such a task, the node may search Kong for entities of the leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::scan_task(state, &record.group, group, node);

@@ -5,7 +5,6 @@
 //!
 //! Many nodes report equal lists. The *interners* let them share one copy in memory.
 
-use kctl_rollout::fleet::AgentReport;
 use kctl_rollout::lease::LEASE_MS;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
@@ -15,9 +14,6 @@ use crate::{Inventory, SessionHandle};
 
 /// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
 const MAX_SHIPPED_BYTES: usize = 512 << 10;
-/// In a removal, an agent scans Kong for configurations of the plugin (*entities*). They count as
-/// deleted after this many complete scans in a row have found none.
-const REQUIRED_EMPTY_SCANS: u64 = 2;
 
 impl Inventory {
     /// Stores an agent's status as its node's latest report.
@@ -35,7 +31,6 @@ impl Inventory {
         let report = inner.report_mut(&handle.node);
         report.boot = agent_start;
         report.last_seen = now;
-        report.empty_since = scans_empty_since(report, &status, now);
 
         let changed = report.status != status;
         report.set_status(status, now);
@@ -88,27 +83,5 @@ impl Inventory {
             let shipped = is_plausible.then(|| inner.interners.shipped.share(shipped.into()));
             inner.report_mut(&handle.node).shipped = shipped;
         }
-    }
-}
-
-/// Since when the scans of the node's current task have found no entity; `None` until
-/// [`REQUIRED_EMPTY_SCANS`] in a row were empty.
-fn scans_empty_since(
-    previous: &AgentReport,
-    status: &NodeStatus,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let task = status.task.as_ref()?;
-    if !task.entities.is_empty() || task.empty_in_a_row < REQUIRED_EMPTY_SCANS {
-        return None;
-    }
-    let is_same_task = previous
-        .status
-        .task
-        .as_ref()
-        .is_some_and(|previous_task| previous_task.is_for_same_task(task));
-    match previous.empty_since {
-        Some(since) if is_same_task => Some(since),
-        _ => Some(now),
     }
 }

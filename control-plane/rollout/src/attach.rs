@@ -9,12 +9,14 @@ use kctl_core::desired::node_spec;
 use kctl_core::state::command::Command;
 use kctl_core::state::model::ClusterState;
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, Grant, NodeStatus};
+use kctl_shared::spec::{EntityReport, Grant};
 
 use super::data_planes::{self, WaitUntil};
 use super::detach::{applier_report, wait_for_plane};
+use super::fleet::AgentReport;
 use super::round::PlanningRound;
 use super::waiting::WaitingOn;
 
@@ -106,7 +108,7 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     for (node, replaced_at) in &applier.replaced {
         let has_confirmed = round
             .current_report(node)
-            .is_some_and(|report| has_seen_grant(round.state, node, &report.status, *replaced_at));
+            .is_some_and(|report| has_seen_grant(round.state, node, report, *replaced_at));
         let has_lease_expired = round.now >= round.fleet.busy_until(node);
         if !has_confirmed && !has_lease_expired {
             return Some(node.clone());
@@ -118,6 +120,9 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
 /// Whether the agent's report follows a spec (its desired state) that is at least as new as
 /// `grant`, the log position that replaced it as applier. A spec with the same content as the one
 /// before is not sent again, so an equal hash counts too.
-fn has_seen_grant(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
-    status.observed_generation >= grant.index || status.spec_hash == node_spec(state, node).hash()
+fn has_seen_grant(state: &ClusterState, node: &NodeId, report: &AgentReport, grant: Grant) -> bool {
+    let status = &report.status;
+    let level = report.build.level.unwrap_or(Level::SUPPORTED);
+    status.observed_generation >= grant.index
+        || status.spec_hash == node_spec(state, node).at_level(level).hash()
 }

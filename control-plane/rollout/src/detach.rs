@@ -116,14 +116,18 @@ fn is_caused_by_entity_of(plugin: &PluginName, obstacle: &Failure) -> bool {
     obstacle.code == Code::IN_USE_NOT_ENABLED && facts.plugins.contains(&plugin.to_string())
 }
 
-/// The other operation that this one's applier works for.
+/// The other operation that this one's applier works for instead.
 fn find_operation_ahead<'a>(round: &PlanningRound<'a>) -> Option<&'a Operation> {
     let applier = round.operation.applier.as_ref()?;
-    let task = round.current_report(&applier.node)?.status.task.as_ref()?;
+    let status = &round.current_report(&applier.node)?.status;
+    if status.entity_report_of(&round.operation.id).is_some() {
+        return None;
+    }
+    let task = status.task.as_ref()?;
     round
         .state
         .live_operations()
-        .find(|other| other.id == task.operation && other.id != round.operation.id)
+        .find(|other| other.id == task.operation)
 }
 
 /// Checks that a scan has found no entity since the last node dropped the plugin. Returns `None` if
@@ -181,16 +185,13 @@ fn is_data_plane(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 }
 
 /// The applier's scan under its current grant, and the whole report that contains it.
-///
-/// The operation id is compared too, because the node may work for two operations that have the
-/// same grant.
 pub(crate) fn applier_report<'a>(
     round: &PlanningRound<'a>,
 ) -> Option<(&'a EntityReport, &'a AgentReport)> {
     let applier = round.operation.applier.as_ref()?;
     let report = round.current_report(&applier.node)?;
-    let scan = report.status.task.as_ref()?;
-    let is_current = scan.grant == applier.grant && scan.operation == round.operation.id;
+    let scan = report.status.entity_report_of(&round.operation.id)?;
+    let is_current = scan.grant == applier.grant;
     let has_result = scan.scans > 0 || scan.waiting.is_some();
     (is_current && has_result).then_some((scan, report))
 }

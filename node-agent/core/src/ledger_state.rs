@@ -230,7 +230,10 @@ fn is_older(spec: &NodeSpec, current: &NodeSpec) -> bool {
 }
 
 /// Whether `spec` says the same as the stored spec. An older version of the agent may have stored
-/// that spec without the fields of newer feature levels, so the reduced form counts as equal too.
+/// that spec without the fields of newer feature levels, so the reduced forms count as equal too.
 fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
-    spec.hash() == stored.hash() || spec.clone().at_level(Level::ONE).hash() == stored.hash()
+    spec.hash() == stored.hash()
+        || [Level::ONE, Level::FIVE]
+            .into_iter()
+            .any(|level| spec.clone().at_level(level).hash() == stored.hash())
 }

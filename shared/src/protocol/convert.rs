@@ -157,7 +157,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 message! {
     NodeSpec {
         plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
-        purposes, finishing, rehearsals, may_drop_values,
+        purposes, finishing, rehearsals, may_drop_values, more_tasks,
     }
     to_wire(spec) {
         hash: spec.hash(),
@@ -240,7 +240,7 @@ message!(ConfigTask {
 message! {
     NodeStatus {
         observed_generation, spec_hash, kong, task, found, drained, configures, configs, traffic,
-        disks,
+        disks, more_tasks,
     }
     to_wire(status) {
         plugins: status.plugins.to_wire(),

@@ -41,6 +41,10 @@ pub struct NodeSpec {
     pub plugins: BTreeMap<PluginName, PluginSpec>,
     /// Work on a plugin's entities in Kong, if this node does it for its group.
     pub task: Option<EntityTask>,
+    /// The tasks of other operations, to work on together with `task`. An agent below level 6 gets
+    /// each of them as `task` in its turn.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_tasks: Vec<EntityTask>,
     /// Set while a person blocks changes to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldSpec>,
@@ -131,6 +135,7 @@ impl NodeSpec {
             generation,
             plugins: BTreeMap::new(),
             task: None,
+            more_tasks: Vec::new(),
             hold: None,
             configs: None,
             secrets: BTreeMap::new(),
@@ -142,6 +147,10 @@ impl NodeSpec {
             finishing: BTreeMap::new(),
             rehearsals: BTreeMap::new(),
         }
+    }
+
+    pub fn entity_tasks(&self) -> impl Iterator<Item = &EntityTask> {
+        self.task.iter().chain(&self.more_tasks)
     }
 
     pub fn purpose(&self, plugin: &PluginName) -> Purpose {
@@ -167,6 +176,9 @@ impl NodeSpec {
                 plugin.mark_releases_as_lua();
             }
         }
+        if level < Level::SIX {
+            self.more_tasks.clear();
+        }
         self
     }
 
@@ -191,6 +203,9 @@ impl NodeSpec {
         }
         if !self.signed.is_empty() {
             hasher.update(serde_json::to_vec(&self.signed).unwrap_or_default());
+        }
+        if !self.more_tasks.is_empty() {
+            hasher.update(serde_json::to_vec(&self.more_tasks).unwrap_or_default());
         }
         Digest(hasher.finalize().into()).hex()
     }

@@ -38,6 +38,9 @@ pub struct NodeStatus {
     pub plugins: Arc<BTreeMap<PluginName, PluginStatus>>,
     /// The progress in deleting or re-creating a plugin's entities, if this node has that task.
     pub task: Option<EntityReport>,
+    /// The same for the spec's `more_tasks`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_tasks: Vec<EntityReport>,
     /// Things a person should know, as (code, sentence).
     pub conditions: Vec<Failure>,
     /// Plugins on the node that this cluster does not manage.
@@ -63,6 +66,22 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    pub fn entity_reports(&self) -> impl Iterator<Item = &EntityReport> {
+        self.task.iter().chain(&self.more_tasks)
+    }
+
+    pub fn entity_report_of(&self, operation: &OperationId) -> Option<&EntityReport> {
+        self.entity_reports()
+            .find(|report| report.operation == *operation)
+    }
+
+    /// Takes the reports in the order of the spec's tasks. Older leaders read only the first.
+    pub fn set_entity_reports(&mut self, reports: impl IntoIterator<Item = EntityReport>) {
+        let mut reports = reports.into_iter();
+        self.task = reports.next();
+        self.more_tasks = reports.collect();
+    }
+
     /// The condition that Kong cannot reach its database.
     pub fn database_outage(&self) -> Option<&Failure> {
         self.conditions
@@ -190,6 +209,13 @@ pub struct EntityReport {
 }
 
 impl EntityReport {
+    /// The entities count as deleted after this many complete scans in a row have found none.
+    const REQUIRED_EMPTY_SCANS: u64 = 2;
+
+    pub fn proves_deletion(&self) -> bool {
+        self.entities.is_empty() && self.empty_in_a_row >= Self::REQUIRED_EMPTY_SCANS
+    }
+
     /// An empty report for a task that begins.
     pub fn for_task(task: &EntityTask) -> Self {
         Self {

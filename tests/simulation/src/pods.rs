@@ -529,6 +529,7 @@ fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, off
             *offered,
             NodeSpec {
                 task: None,
+                more_tasks: Vec::new(),
                 configs: None,
                 ..node_spec(&state_after_arrival, id)
             }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::configs::ConfigTask;
+use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::EntityTask;
@@ -71,6 +72,26 @@ pub(super) fn choose_entity_task<'a>(
         tasks.next()?
     };
     Some(task)
+}
+
+/// The node's tasks besides `first`. It works on all at once, so that their waits for Kong's workers
+/// and for traffic overlap.
+pub(super) fn list_more_tasks(
+    state: &ClusterState,
+    group: &Group,
+    node: &NodeId,
+    first: &EntityTask,
+) -> Vec<EntityTask> {
+    if state.feature_level < Level::SIX {
+        return Vec::new();
+    }
+    group
+        .plugins
+        .values()
+        .filter_map(|plugin| state.running_operation(plugin))
+        .filter(|operation| operation.id != first.operation)
+        .filter_map(|operation| entity_task(operation, node))
+        .collect()
 }
 
 /// The task to scan, delete or re-create the plugin's entities, if the node is the operation's

@@ -1,5 +1,6 @@
 //! Orders the operations that share an *applier*, the node that scans and changes their plugins'
-//! configurations in Kong. It works for one operation at a time.
+//! configurations in Kong. It works only for the first of them if its agent or the cluster is below
+//! feature level 6, or if it is leaving. Otherwise it works for all at once.
 //!
 //! Within a batch, the operation that is furthest behind comes first. So all removals of a batch
 //! get through their detach steps, and can wait for each other before a wave. All nodes use the

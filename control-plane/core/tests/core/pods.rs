@@ -382,12 +382,16 @@ impl Pods {
                 ..NodeStatus::default()
             };
 
+            let empty_since = status
+                .entity_reports()
+                .map(|scan| (scan.operation.clone(), self.now))
+                .collect();
             let report = AgentReport {
                 status,
                 boot: start.boot,
                 last_seen: self.now,
                 lease_until: self.now.plus_ms(LEASE_MS),
-                empty_since: Some(self.now),
+                empty_since,
                 ..AgentReport::default()
             };
             self.fleet.reports.insert(id.clone(), report);

@@ -477,20 +477,6 @@ impl World {
         let status = agent.status();
 
         let report = self.fleet.reports.entry(node.clone()).or_default();
-        // Note since when the scans of the present task have found no entity.
-        if let Some(task) = &status.task {
-            let is_same_task = report
-                .status
-                .task
-                .as_ref()
-                .is_some_and(|former| former.grant == task.grant);
-            let are_scans_empty = task.entities.is_empty() && task.empty_in_a_row >= 2;
-            if !are_scans_empty {
-                report.empty_since = None;
-            } else if !is_same_task || report.empty_since.is_none() {
-                report.empty_since = Some(now);
-            }
-        }
         report.set_status(status, now);
         report.boot = 1;
         report.last_seen = now;

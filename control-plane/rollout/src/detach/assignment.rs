@@ -89,7 +89,7 @@ fn assign_one_of(
         return round.wait(waiting);
     }
 
-    // A node works on one task at a time, so a node without a task is preferred.
+    // An older agent works on one task at a time, so a node without a task is preferred.
     let idle_node = successors.iter().find(|node| !appliers.contains(**node));
     let Some(&node) = idle_node.or(successors.first()) else {
         return wait_for_admin_api(round);

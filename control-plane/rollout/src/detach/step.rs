@@ -30,8 +30,6 @@ use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 use crate::{propagation, traffic};
 
-/// Complete scans in sequence that must find nothing.
-const EMPTY_SCANS: u64 = 2;
 /// Another tool may keep re-creating the entities. After so many further recordings, kctl waits.
 const MAX_RERECORDED: u32 = 9;
 
@@ -94,11 +92,9 @@ fn plan_deletion(
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
-    match agent_report.empty_since {
-        Some(empty_since) if scan.empty_in_a_row >= EMPTY_SCANS => {
-            plan_detach_barrier(round, empty_since)
-        }
-        _ => {
+    match agent_report.empty_since.get(&round.operation.id) {
+        Some(empty_since) => plan_detach_barrier(round, *empty_since),
+        None => {
             let configurations = plural::count(scan.entities.len(), "plugin configuration");
             let message = format!("{applier} is deleting {configurations}");
             round.wait_for(applier, Code::IN_PROGRESS, message)

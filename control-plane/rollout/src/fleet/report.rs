@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::level::Level;
 use kctl_shared::name::PluginName;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{KongLibraries, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
 
@@ -24,8 +25,8 @@ pub struct AgentReport {
     pub closed_at: Option<Timestamp>,
     /// The end of the agent's lease for an entity task, assuming that the last renewal reached it.
     pub lease_until: Timestamp,
-    /// Since when the entity task's scans have been empty.
-    pub empty_since: Option<Timestamp>,
+    /// For each operation whose scans prove that its entities are gone: since when they do.
+    pub empty_since: BTreeMap<OperationId, Timestamp>,
     /// Since when its Kong has been down or not ready. A database outage does not count.
     pub unhealthy_since: Option<Timestamp>,
     /// When its Kong last lost its database, or got it back.
@@ -102,7 +103,32 @@ impl AgentReport {
         if traffic_measured_until(&status) != traffic_measured_until(&self.status) {
             self.measured_at = now;
         }
+        self.empty_since = self.date_empty_scans(&status, now);
         self.status = status;
+    }
+
+    /// Computes `empty_since` for a new status. The time starts over with each new task.
+    fn date_empty_scans(
+        &self,
+        status: &NodeStatus,
+        now: Timestamp,
+    ) -> BTreeMap<OperationId, Timestamp> {
+        let mut empty_since = BTreeMap::new();
+        for scan in status
+            .entity_reports()
+            .filter(|scan| scan.proves_deletion())
+        {
+            let is_same_task = self
+                .status
+                .entity_reports()
+                .any(|former| former.is_for_same_task(scan));
+            let since = match self.empty_since.get(&scan.operation) {
+                Some(since) if is_same_task => *since,
+                _ => now,
+            };
+            empty_since.insert(scan.operation.clone(), since);
+        }
+        empty_since
     }
 }
 

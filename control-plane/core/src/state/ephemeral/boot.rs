@@ -31,6 +31,7 @@ pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> 
     // them under the same node name.
     NodeSpec {
         task: None,
+        more_tasks: Vec::new(),
         configs: None,
         ..node_spec(&simulate_arrival(state, node, agent), node)
     }

@@ -112,7 +112,7 @@ pub struct Agent {
     pub specs: mpsc::Receiver<NodeSpec>,
     pub status: watch::Sender<NodeStatus>,
     /// Progress of deleting or re-creating Kong's plugin entities; see [`crate::entities`].
-    pub entities: watch::Receiver<Option<EntityReport>>,
+    pub entities: watch::Receiver<Vec<EntityReport>>,
     /// The last comparison of Kong's plugin configurations with those that kctl manages.
     pub comparisons: watch::Receiver<Option<ConfigReport>>,
     pub policy: AgentPolicy,
@@ -364,7 +364,7 @@ impl Agent {
         let record = self.ledger.record();
         let mut status = status::compose(spec, observed, &record.attempts, current_step);
         status.disks = disk::measure_all(&self.directories);
-        status.task = self.entities.borrow().clone();
+        status.set_entity_reports(self.entities.borrow().clone());
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();

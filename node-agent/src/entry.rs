@@ -182,7 +182,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
     let (status_tx, status_rx) = watch::channel(first_status);
     let (accepted_spec_tx, accepted_spec_rx) = watch::channel(ledger.record().spec.clone());
     // The workers send their progress to the main loop.
-    let (entity_report_tx, entity_report_rx) = watch::channel(None);
+    let (entity_report_tx, entity_report_rx) = watch::channel(Vec::new());
     let (config_report_tx, config_report_rx) = watch::channel(None);
 
     // Start the session and the two workers.

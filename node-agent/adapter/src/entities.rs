@@ -35,10 +35,17 @@ use crate::Kong;
 #[async_trait]
 impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
+        Ok(self.scan_each(&[plugin]).await?.pop().unwrap_or_default())
+    }
+
+    async fn scan_each(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
         self.detect_version().await?;
         match self.read_declared_plugins(&self.read_prepared()?)? {
-            Some(declared) => Ok(declared.entities_of(plugin.as_str())),
-            None => self.entities_api()?.entities(plugin).await,
+            Some(declared) => Ok(plugins
+                .iter()
+                .map(|plugin| declared.entities_of(plugin.as_str()))
+                .collect()),
+            None => self.entities_api()?.entities_of(plugins).await,
         }
     }
 

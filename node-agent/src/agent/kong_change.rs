@@ -75,8 +75,8 @@ impl Agent {
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
         let saved_state = self.ledger.record();
-        // Every status also carries the latest report of the task that edits Kong's entities.
-        let entity_report = self.entities.borrow().clone();
+        // Every status also carries the latest reports of the tasks that edit Kong's entities.
+        let entity_reports = self.entities.borrow().clone();
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
 
         let steps = StepTracker {
@@ -92,7 +92,7 @@ impl Agent {
             steps.record(step);
             let mut status =
                 status::compose(spec, observed, &saved_state.attempts, Some((&names, step)));
-            status.task = entity_report.clone();
+            status.set_entity_reports(entity_reports.clone());
             self.monitor.add_to(&mut status);
             send_if_changed(&self.status, status);
         };

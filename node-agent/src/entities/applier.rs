@@ -12,11 +12,14 @@
 //! 3. A later round deletes it.
 //!
 //! An *entity* is one configuration of the plugin. A task with `scan_only` only reports them.
+//!
+//! A node has one task for each operation. All share one scan, and are reported together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kctl_agent_core::entity_task::{
     may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
 };
@@ -35,61 +38,138 @@ use super::saved::SavedEntities;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause, while a removal only waits for its last scans.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The leader takes the entities as gone after this many empty scans in a row.
-const REQUIRED_EMPTY_SCANS: u64 = 2;
+/// Limits the load on the Admin API: each task makes one request at a time.
+const MAX_CONCURRENT_TASKS: usize = 4;
 
-/// Works on the entity task of the accepted spec, until `shutdown`.
+/// Works on the entity tasks of the accepted spec, until `shutdown`.
 pub(crate) async fn run(
     gateway: Arc<dyn Entities>,
     store: Arc<dyn SavedEntities>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
-    report: watch::Sender<Option<EntityReport>>,
+    reports: watch::Sender<Vec<EntityReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut worker = EntityWorker {
+    let mut applier = Applier {
         gateway,
         store,
         lease,
-        saved: None,
-        fetched: None,
+        workers: Vec::new(),
     };
     loop {
-        let task = accepted
+        let tasks: Vec<EntityTask> = accepted
             .borrow_and_update()
-            .as_ref()
-            .and_then(|spec| spec.task.clone());
-        let pause = match &task {
-            Some(task) => worker.run_and_report_round(task, &report).await,
-            None => {
-                worker.saved = None;
-                worker.fetched = None;
-                report.send_if_modified(|report| report.take().is_some());
-                SCAN_INTERVAL
-            }
-        };
+            .iter()
+            .flat_map(NodeSpec::entity_tasks)
+            .cloned()
+            .collect();
+        applier.assign_workers(&tasks);
+        let round_start = Instant::now();
+        applier.run_round(&tasks).await;
+        let pause = applier.choose_pause(&tasks, round_start.elapsed());
+        applier.publish(&reports);
 
         // Sleep until the spec changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = accepted.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(pause), if task.is_some() => {}
+            () = tokio::time::sleep(pause), if !tasks.is_empty() => {}
         }
     }
 }
 
-/// Keeps the last report with its counts of scans if it is about `task`, else begins an empty one.
-fn continue_or_begin_report(last_report: Option<EntityReport>, task: &EntityTask) -> EntityReport {
-    let empty_report = EntityReport::for_task(task);
-    last_report
-        .filter(|report| report.is_for_same_task(&empty_report))
-        .unwrap_or(empty_report)
+struct Applier {
+    gateway: Arc<dyn Entities>,
+    store: Arc<dyn SavedEntities>,
+    lease: Lease,
+    /// One for each task, in the order of the tasks.
+    workers: Vec<EntityWorker>,
 }
 
+impl Applier {
+    /// A task that goes on keeps its worker, and so its counts of scans.
+    fn assign_workers(&mut self, tasks: &[EntityTask]) {
+        let mut former_workers = std::mem::take(&mut self.workers);
+        for task in tasks {
+            let report = EntityReport::for_task(task);
+            let position = former_workers
+                .iter()
+                .position(|worker| worker.report.is_for_same_task(&report));
+            let worker = match position {
+                Some(position) => former_workers.swap_remove(position),
+                None => EntityWorker {
+                    gateway: Arc::clone(&self.gateway),
+                    store: Arc::clone(&self.store),
+                    lease: self.lease.clone(),
+                    report,
+                    saved: None,
+                    fetched: None,
+                },
+            };
+            self.workers.push(worker);
+        }
+    }
+
+    /// A failed round is retried, so its error is the reason why a task waits.
+    async fn run_round(&mut self, tasks: &[EntityTask]) {
+        if tasks.is_empty() {
+            return;
+        }
+        let scans = match self.scan(tasks).await {
+            Ok(scans) => scans,
+            Err(failure) => {
+                for worker in &mut self.workers {
+                    worker.report.waiting = Some(failure.clone());
+                }
+                return;
+            }
+        };
+
+        let mut rounds = Vec::new();
+        for ((worker, task), entities_in_kong) in self.workers.iter_mut().zip(tasks).zip(scans) {
+            rounds.push(worker.run_round(task, entities_in_kong));
+        }
+        while !rounds.is_empty() {
+            let later_rounds = rounds.split_off(rounds.len().min(MAX_CONCURRENT_TASKS));
+            join_all(rounds).await;
+            rounds = later_rounds;
+        }
+    }
+
+    async fn scan(&self, tasks: &[EntityTask]) -> Result<Vec<Vec<Entity>>, Failure> {
+        ensure_lease_lasts(&self.lease)?;
+        let plugins: Vec<_> = tasks.iter().map(|task| &task.plugin).collect();
+        self.gateway.scan_each(&plugins).await
+    }
+
+    fn choose_pause(&self, tasks: &[EntityTask], round_time: Duration) -> Duration {
+        let is_nearly_done = tasks
+            .iter()
+            .zip(&self.workers)
+            .any(|(task, worker)| awaits_only_empty_scans(task, &worker.report));
+        if is_nearly_done {
+            // Hurry, but pause as long as the round took, to limit the load on the Admin API.
+            round_time.clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
+        } else {
+            SCAN_INTERVAL
+        }
+    }
+
+    fn publish(&self, reports: &watch::Sender<Vec<EntityReport>>) {
+        let stays_idle = self.workers.is_empty() && reports.borrow().is_empty();
+        if !stays_idle {
+            let latest = self.workers.iter().map(|worker| worker.report.clone());
+            reports.send_replace(latest.collect());
+        }
+    }
+}
+
+/// Works on one task under one grant.
 struct EntityWorker {
     gateway: Arc<dyn Entities>,
     store: Arc<dyn SavedEntities>,
     lease: Lease,
+    report: EntityReport,
     /// The entities that were saved last, with their digest, so that the next scan does not send
     /// them again.
     saved: Option<(Vec<Entity>, Digest)>,
@@ -98,47 +178,26 @@ struct EntityWorker {
 }
 
 impl EntityWorker {
-    /// Runs a round and publishes its report. Returns the pause before the next round.
-    async fn run_and_report_round(
-        &mut self,
-        task: &EntityTask,
-        reports: &watch::Sender<Option<EntityReport>>,
-    ) -> Duration {
-        let mut report = continue_or_begin_report(reports.borrow().clone(), task);
-        let round_start = Instant::now();
-        let outcome = self.run_round(task, &mut report).await;
-        // A failed round is retried, so its error is the reason why the task waits.
-        report.waiting = outcome.err();
-        let pause = if awaits_only_empty_scans(task, &report) {
-            // Hurry, but pause as long as the round took, to limit the load on the Admin API.
-            round_start
-                .elapsed()
-                .clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
+    /// Deletes or re-creates what is due after a scan, and updates the report.
+    async fn run_round(&mut self, task: &EntityTask, entities_in_kong: Vec<Entity>) {
+        let outcome = if task.attach.is_empty() {
+            self.save_and_delete(task, entities_in_kong).await
         } else {
-            SCAN_INTERVAL
+            self.restore(task, entities_in_kong).await
         };
-        reports.send_replace(Some(report));
-        pause
+        self.report.waiting = outcome.err();
     }
 
-    /// Scans once, deletes or re-creates what is due, and updates the report.
-    async fn run_round(
+    /// Does one round of an abort or undo.
+    async fn restore(
         &mut self,
         task: &EntityTask,
-        report: &mut EntityReport,
+        entities_in_kong: Vec<Entity>,
     ) -> Result<(), Failure> {
-        ensure_lease_lasts(&self.lease)?;
-        let entities_in_kong = self.gateway.scan(&task.plugin).await?;
-
-        let is_undo = !task.attach.is_empty();
-        if !is_undo {
-            return self.save_and_delete(task, entities_in_kong, report).await;
-        }
-
         let refused = self.attach(task, &entities_in_kong).await?;
         // A data plane is *late* while it lacks the current configuration.
-        report.late = self.gateway.find_late_data_planes().await?;
-        record_attach_scan(report, task, entities_in_kong, refused);
+        self.report.late = self.gateway.find_late_data_planes().await?;
+        record_attach_scan(&mut self.report, task, entities_in_kong, refused);
         Ok(())
     }
 
@@ -147,11 +206,10 @@ impl EntityWorker {
         &mut self,
         task: &EntityTask,
         entities_in_kong: Vec<Entity>,
-        report: &mut EntityReport,
     ) -> Result<(), Failure> {
         // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
         // planes that lack the current configuration.
-        report.late = self
+        self.report.late = self
             .gateway
             .check_can_detach(&task.plugin, &entities_in_kong)
             .await?;
@@ -162,7 +220,7 @@ impl EntityWorker {
             && let Some(advice) = ingress::Objects::of(&entities_in_kong).advice()
         {
             let nothing_saved = None;
-            record_scan(report, entities_in_kong, nothing_saved);
+            record_scan(&mut self.report, entities_in_kong, nothing_saved);
             let message = format!(
                 "the ingress controller configures {}: {advice}",
                 task.plugin
@@ -187,7 +245,7 @@ impl EntityWorker {
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
-        record_scan(report, entities_in_kong, saved);
+        record_scan(&mut self.report, entities_in_kong, saved);
         Ok(())
     }
 
@@ -276,8 +334,5 @@ fn awaits_only_empty_scans(task: &EntityTask, report: &EntityReport) -> bool {
     let has_round_succeeded = report.waiting.is_none();
     // `saved` is the copy of the entities that the leader has yet to record, if there are any.
     let is_all_recorded = report.saved.is_none();
-    deletes
-        && has_round_succeeded
-        && is_all_recorded
-        && report.empty_in_a_row < REQUIRED_EMPTY_SCANS
+    deletes && has_round_succeeded && is_all_recorded && !report.proves_deletion()
 }

@@ -26,12 +26,12 @@ use kctl_agent_core::status;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement};
+use kctl_shared::spec::{Failure, Grant, NodeSpec, NodeStatus, Placement};
 use kctl_shared::time::Timestamp;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use super::applier::Scan;
+use super::applier::TaskWork;
 use super::configs::{ConfigStore, ConfigWork, Write};
 use super::machine::{Machine, Workers};
 use change::{Change, ChangeStep};
@@ -118,12 +118,9 @@ pub struct Process {
     /// Specs that have arrived, and that the agent has not looked at yet.
     pub inbox: VecDeque<NodeSpec>,
     change: Option<Change>,
-    /// The running scan of entities.
-    pub scan: Option<Scan>,
-    /// The result of the scans so far.
-    pub report: Option<EntityReport>,
+    /// One for each entity task of the spec.
+    pub tasks: Vec<TaskWork>,
     pub configs: ConfigWork,
-    pub scanned_at: Timestamp,
     pub lease_until: Timestamp,
     /// A new status that was not sent to the control plane yet.
     pub status: Option<NodeStatus>,
@@ -276,7 +273,7 @@ impl Process {
 
         let mut status = status::compose(spec, observed, &self.ledger.attempts, None);
         status.traffic = traffic;
-        status.task.clone_from(&self.report);
+        status.set_entity_reports(self.tasks.iter().map(|work| work.report.clone()));
         status.configures = true;
         status.configs.clone_from(&self.configs.report);
         if self.sent_status.as_ref() != Some(&status) {

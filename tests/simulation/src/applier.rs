@@ -12,7 +12,7 @@ use kctl_agent_core::entity_task::{
 };
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure};
+use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
 use kctl_shared::time::Timestamp;
 
 use super::agent::{AgentEvent, Environment, Process};
@@ -25,7 +25,7 @@ pub const SCAN_EVERY_MS: u64 = 1_000;
 
 /// A scan that has begun.
 #[derive(Debug)]
-pub struct Scan {
+struct Scan {
     found: Vec<Entity>,
     /// The index of the next entity in `found` that may have to be deleted.
     next: usize,
@@ -108,42 +108,60 @@ impl Scan {
 }
 
 impl Process {
-    /// Makes one request for entities, under the lease. Returns whether it did anything.
+    /// Makes one request for each entity task, under the lease. Returns whether it did anything.
     pub fn entity_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
-        let Some(task) = self.ledger.spec.as_ref().and_then(|spec| spec.task.clone()) else {
-            self.scan = None;
-            // Without a task, the only work is to withdraw the report on the former one.
-            return self.report.take().is_some();
-        };
-        let empty_report = EntityReport::for_task(&task);
-        let mut report = match self.report.take() {
-            Some(report) if report.is_for_same_task(&empty_report) => report,
-            // The task has changed, so a running scan proves nothing.
-            _ => {
-                self.scan = None;
-                empty_report
-            }
-        };
-        let did_work = self.continue_scan(&task, &mut report, machine, env);
-        self.report = Some(report);
-        did_work
+        let has_lease = self.has_lease(env.now);
+        let mut former = std::mem::take(&mut self.tasks);
+        let former_count = former.len();
+        let mut did_work = false;
+        for task in self.ledger.spec.iter().flat_map(NodeSpec::entity_tasks) {
+            let report = EntityReport::for_task(task);
+            let position = former
+                .iter()
+                .position(|work| work.report.is_for_same_task(&report));
+            let mut work = match position {
+                Some(position) => former.swap_remove(position),
+                // The task has changed, so a running scan proves nothing.
+                None => TaskWork {
+                    report,
+                    scan: None,
+                    scanned_at: env.now,
+                },
+            };
+            did_work |= work.continue_scan(task, has_lease, machine, env);
+            self.tasks.push(work);
+        }
+        let has_withdrawn_report = self.tasks.len() < former_count;
+        did_work || has_withdrawn_report
     }
 
     /// Whether the lease lasts long enough for one more request.
     pub fn has_lease(&self, now: Timestamp) -> bool {
         now.plus_ms(LEASE_MARGIN_MS) < self.lease_until
     }
+}
 
+/// The progress of one task under one grant.
+#[derive(Debug)]
+pub struct TaskWork {
+    /// The result of the scans so far.
+    pub report: EntityReport,
+    scan: Option<Scan>,
+    scanned_at: Timestamp,
+}
+
+impl TaskWork {
     /// Does the first thing that is due: begin a scan, re-create an entity, delete one, or finish
     /// the scan. Returns whether it did anything.
     fn continue_scan(
         &mut self,
         task: &EntityTask,
-        report: &mut EntityReport,
+        has_lease: bool,
         machine: &Machine,
         env: &mut Environment<'_>,
     ) -> bool {
-        if !self.has_lease(env.now) || !machine.kong.is_up {
+        let report = &mut self.report;
+        if !has_lease || !machine.kong.is_up {
             self.scan = None;
             report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
             return false;

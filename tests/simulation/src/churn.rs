@@ -240,6 +240,6 @@ impl ChurnChecker {
 fn leased_until(node: &Node) -> Option<Timestamp> {
     let process = node.agent.process.as_ref()?;
     let spec = process.ledger.spec.as_ref()?;
-    let writes = spec.configs.is_some() || spec.task.as_ref().is_some_and(|task| !task.scan_only);
+    let writes = spec.configs.is_some() || spec.entity_tasks().any(|task| !task.scan_only);
     writes.then_some(process.lease_until)
 }

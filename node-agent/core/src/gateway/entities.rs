@@ -20,6 +20,15 @@ pub trait Entities: Send + Sync {
     /// All entities of `plugin`, every page, every workspace.
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure>;
 
+    /// The entities of each of `plugins`, in that order. A gateway may read them in one pass.
+    async fn scan_each(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
+        let mut scans = Vec::new();
+        for plugin in plugins {
+            scans.push(self.scan(plugin).await?);
+        }
+        Ok(scans)
+    }
+
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
     fn declarative_source(&self) -> Option<String>;
 

@@ -19,6 +19,8 @@
 mod admission;
 #[path = "core/batch.rs"]
 mod batch;
+#[path = "core/batch_times.rs"]
+mod batch_times;
 #[path = "core/changes.rs"]
 mod changes;
 #[path = "core/configs.rs"]

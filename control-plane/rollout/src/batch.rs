@@ -7,12 +7,13 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
+use kctl_core::state::changes::progress;
 use kctl_core::state::command::Command;
 use kctl_core::state::operation::{Operation, Phase, Step, StepKind};
 use kctl_core::state::{batch, entity_queue};
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, Purpose};
 
 use super::round::PlanningRound;
 use super::runbook;
@@ -83,6 +84,7 @@ pub(crate) fn check_siblings_caught_up(
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| can_wait_for(round, other))
+        .chain(list_returning_together(round))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, \
@@ -90,6 +92,28 @@ pub(crate) fn check_siblings_caught_up(
         lagging_sibling.plugin, lagging_sibling.id
     );
     Some(waiting_on_batch(operation, message))
+}
+
+/// The undos of removals that one command started with this one. They are no batch, because each
+/// succeeds or fails alone. But they too share their preflights and reloads.
+fn list_returning_together<'a>(round: &PlanningRound<'a>) -> Vec<&'a Operation> {
+    let operation = round.operation;
+    if !is_undoing_removal(operation) || operation.policy.purpose == Purpose::Rescue {
+        return Vec::new();
+    }
+    let Some(step) = progress::find_step_of(round.state, operation) else {
+        return Vec::new();
+    };
+    progress::operations_of(round.state, step)
+        .filter(|other| other.id != operation.id && other.target == operation.target)
+        .filter(|other| is_undoing_removal(other))
+        .collect()
+}
+
+fn is_undoing_removal(operation: &Operation) -> bool {
+    operation.phase == Phase::Progressing
+        && operation.undo_to.is_some()
+        && operation.previous.is_none()
 }
 
 /// Whether the sibling can catch up while this operation waits.

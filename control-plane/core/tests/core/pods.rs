@@ -92,7 +92,7 @@ fn machine_kong() -> KongFacts {
 }
 
 /// The status of an agent that has done everything that `spec` asks for.
-fn fulfil(spec: PluginSpec) -> PluginStatus {
+pub fn fulfil(spec: PluginSpec) -> PluginStatus {
     let stage = match (&spec.enabled, spec.staged.is_empty()) {
         (Some(_), _) => Stage::Enabled,
         (None, false) => Stage::Installed,

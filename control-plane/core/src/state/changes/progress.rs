@@ -103,6 +103,16 @@ pub fn operations_of<'a>(
         .filter_map(|id| state.operations.get(id))
 }
 
+/// The step of a change that has started the operation.
+pub fn find_step_of<'a>(state: &'a ClusterState, operation: &Operation) -> Option<&'a ChangeStep> {
+    let changes = &state.groups.get(&operation.group)?.changes;
+    changes
+        .iter()
+        .rev()
+        .flat_map(|change| &change.steps)
+        .find(|step| step.operations.contains(&operation.id))
+}
+
 pub fn operation_state(operation: &Operation) -> ChangeStepState {
     match operation.phase {
         Phase::Succeeded if operation.is_partial() => ChangeStepState::Partial,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use kctl_admission::change::{ChangePlan, ensure_no_second_effect, ensure_valid_retry};
 use kctl_core::state::changes::KEPT_CHANGES;
-use kctl_core::state::changes::progress::Due;
+use kctl_core::state::changes::progress::{Due, is_watched_by_next_step};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::operation::{Phase, StepKind};
@@ -322,6 +322,24 @@ fn only_a_named_revision_returns_to_what_a_rescue_took_back() {
     request.to = 2;
     world.start_operation(kctl_admission::undo(world.sources(), &request));
     assert_eq!(world.operation().version, "2.0.0");
+}
+
+#[test]
+fn an_undo_watches_the_values_and_the_release_of_a_plugin_once() {
+    for (configured, is_watched_once) in [(PLUGIN, true), ("cors", false)] {
+        let mut world = finish_upgrade();
+        let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
+        world.propose_change(&undo).unwrap();
+        let revision = with_watch(world.revision_of_step(&undo, 0));
+        let number = revision.number;
+        world.write_revision(revision);
+
+        let mut stored = world.stored_group().clone();
+        stored.changes.last_mut().unwrap().steps[0].plugins = [configured.to_owned()].into();
+        assert_eq!(is_watched_by_next_step(&stored, number), is_watched_once);
+        // The revision of the `apply` can be undone automatically, so it keeps its watch.
+        assert!(!is_watched_by_next_step(&stored, number - 1));
+    }
 }
 
 #[test]

@@ -146,6 +146,28 @@ fn revision_state(configs: &Configs, step: &ChangeStep) -> Option<ChangeStepStat
     })
 }
 
+/// Whether revision `number` is a stage of an undo, whose next step takes back the releases of all
+/// the revision's plugins and watches their routes. No verdict on such a revision stops the undo,
+/// so it need not wait for traffic of its own.
+pub fn is_watched_by_next_step(group: &Group, number: u32) -> bool {
+    let Some(change) = group.change_of_revision(number) else {
+        return false;
+    };
+    let mut steps = change
+        .steps
+        .iter()
+        .skip_while(|step| step.revision != Some(number));
+    match (steps.next(), steps.next()) {
+        (Some(step), Some(next)) => {
+            change.failure.is_none()
+                && step.kind == ChangeStepKind::Revert
+                && next.kind == ChangeStepKind::Return
+                && step.plugins.is_subset(&next.plugins)
+        }
+        _ => false,
+    }
+}
+
 fn is_written(configs: &Configs, step: &ChangeStep) -> bool {
     step.revision
         .is_some_and(|number| find_written(configs, number).is_some())

@@ -16,6 +16,7 @@
 
 mod denials;
 
+use kctl_core::state::changes::progress::is_watched_by_next_step;
 use kctl_core::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::TrafficCheck;
@@ -115,7 +116,9 @@ pub(crate) fn evaluate_watch(
         .check_nodes_reported()
         .or_else(|| watch.check_database())
         .or_else(|| watch.check_served());
-    if denials.is_none() || suspects_harm_to_undo(&judged_nodes) {
+    let needs_traffic =
+        denials.is_none() && !is_watched_by_next_step(state.groups.get(group)?, revision.number);
+    if needs_traffic || suspects_harm_to_undo(&judged_nodes) {
         waiting = waiting.or_else(|| watch.check_traffic(&judged_nodes));
     }
     Some(match waiting {

@@ -13,6 +13,7 @@
 use kctl_core::state::batch;
 use kctl_core::state::command::Command;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
+use kctl_shared::attention::join_names;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
@@ -95,7 +96,14 @@ pub(crate) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
     {
         return None;
     }
-    let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);
+    // The plugins of a batch lose their configurations together, so any of them may be the cause.
+    let mut plugins = vec![operation.plugin.as_str()];
+    plugins.extend(batch::siblings(round.state, operation).map(|sibling| sibling.plugin.as_str()));
+    let message = format!(
+        "{node}: without {}, {}",
+        join_names(&plugins),
+        finding.figures
+    );
     let error = Failure::new(finding.harm.code(), message);
     Some(round.reroute_command(Phase::RollingBack, Some(error), rollback_steps))
 }

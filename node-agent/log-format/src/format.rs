@@ -11,6 +11,7 @@
 //!   target, which could be `/a` or `/a my`.
 //! - The pattern for a *usual* request assumes that a target has no space, and so finds `/a`.
 
+use crate::grpc;
 use crate::pattern::{Pattern, Values};
 use crate::values::{Escape, parse_last_status, parse_millis, parse_number, split_request_line};
 use crate::variables::{Slot, Syntax, split_format};
@@ -31,6 +32,9 @@ pub struct Fields {
     pub request_time: bool,
     pub upstream_status: bool,
     pub time: bool,
+    pub server_port: bool,
+    /// The status of every gRPC call, be it a header or a trailer.
+    pub grpc_status: bool,
 }
 
 /// What a line says about its request. A value that is missing or ambiguous is `None`.
@@ -49,6 +53,21 @@ pub struct Response<'a> {
     pub host: Option<&'a [u8]>,
     pub server_name: Option<&'a [u8]>,
     pub server_port: Option<u16>,
+    pub grpc_status: Option<u16>,
+    /// `TCP` or `UDP`, for a connection of the stream proxy.
+    pub protocol: Option<&'a [u8]>,
+    /// How long such a connection was open. That is up to its client, so it is no latency.
+    pub session_time_ms: Option<u64>,
+}
+
+impl Response<'_> {
+    /// How the request ended for its client, as an HTTP status.
+    pub fn outcome(&self) -> u16 {
+        match (self.status, self.grpc_status) {
+            (200, Some(grpc_status)) => grpc::to_http_status(grpc_status),
+            (status, _) => status,
+        }
+    }
 }
 
 /// A parsed `log_format`.
@@ -111,6 +130,8 @@ impl Format {
                 request_time: has(Slot::RequestTime),
                 upstream_status: has(Slot::UpstreamStatus),
                 time: has(Slot::Time),
+                server_port: has(Slot::ServerPort),
+                grpc_status: grpc::has_every_status(&variables),
             },
             has_status: has(Slot::Status),
             lines_per_request: text.lines().count(),
@@ -154,6 +175,11 @@ impl Format {
             host: get(Slot::Host),
             server_name: get(Slot::ServerName),
             server_port: get(Slot::ServerPort).and_then(parse_number),
+            grpc_status: get(Slot::GrpcTrailer)
+                .or(get(Slot::GrpcHeader))
+                .and_then(parse_number),
+            protocol: get(Slot::Protocol),
+            session_time_ms: get(Slot::SessionTime).and_then(parse_millis),
         })
     }
 

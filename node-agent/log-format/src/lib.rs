@@ -6,6 +6,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `format` | Turns a `log_format` into patterns, and a line into a response |
+//! | `grpc` | Translates the status of a gRPC call |
 //! | `pattern` | Splits a line into the values of its variables |
 //! | `separator` | Finds the literal text between two values |
 //! | `variables` | Knows what nginx can write for each variable |
@@ -15,6 +16,7 @@
 #![deny(clippy::disallowed_methods)]
 
 mod format;
+mod grpc;
 mod pattern;
 mod separator;
 mod values;

@@ -17,6 +17,10 @@ pub(crate) enum Slot {
     Method,
     Target,
     Host,
+    GrpcHeader,
+    GrpcTrailer,
+    Protocol,
+    SessionTime,
     ServerName,
     ServerPort,
 }
@@ -37,6 +41,21 @@ impl Slot {
         ),
         // Kong routes by the header, with its port.
         (Self::Host, &["http_host", "host"]),
+        // `$grpc_status` is the usual name for a `map` of the other variables.
+        (
+            Self::GrpcHeader,
+            &[
+                "sent_http_grpc_status",
+                "grpc_status",
+                "upstream_http_grpc_status",
+            ],
+        ),
+        (
+            Self::GrpcTrailer,
+            &["sent_trailer_grpc_status", "upstream_trailer_grpc_status"],
+        ),
+        (Self::Protocol, &["protocol"]),
+        (Self::SessionTime, &["session_time"]),
         (Self::ServerName, &["server_name"]),
         (Self::ServerPort, &["server_port"]),
     ];
@@ -111,8 +130,9 @@ impl Syntax {
             "status" => Self::Status,
             "time_local" => Self::Time(LOCAL_TIME_BYTES),
             "time_iso8601" => Self::Time(ISO_TIME_BYTES),
-            "msec" | "request_time" => Self::Seconds,
+            "msec" | "request_time" | "session_time" => Self::Seconds,
             "body_bytes_sent"
+            | "bytes_received"
             | "bytes_sent"
             | "connection"
             | "connection_requests"
@@ -132,6 +152,7 @@ impl Syntax {
             | "hostname"
             | "kong_request_id"
             | "pipe"
+            | "protocol"
             | "realip_remote_addr"
             | "remote_addr"
             | "request_id"
@@ -143,6 +164,7 @@ impl Syntax {
             | "ssl_protocol"
             | "upstream_cache_status" => Self::Word,
             "upstream_addr" => Self::Words,
+            _ if variable.ends_with("grpc_status") => Self::Word,
             _ => Self::Text,
         }
     }

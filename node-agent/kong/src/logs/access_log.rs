@@ -5,11 +5,13 @@
 //! | `directives` | Finds the `access_log` directives that apply to the proxy |
 //! | `choice` | Chooses the most useful of them, or says why none can be read |
 //! | `definition` | Finds a `log_format` by its name |
+//! | `stream` | Chooses the log of the stream proxy |
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod choice;
 pub(super) mod definition;
 mod directives;
+mod stream;
 
 use kctl_log_format::{Format, Response};
 
@@ -17,6 +19,7 @@ use super::entry::{self, Entry};
 
 pub use choice::{Buffering, ChosenLog, NoLog, choose, choose_readable};
 pub use directives::API_SERVERS;
+pub use stream::choose_stream_log;
 
 /// As [`Format::read`], but leaves out the entries of the error log, which may be the same file.
 pub fn read_response<'a>(

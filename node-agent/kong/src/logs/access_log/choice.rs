@@ -8,7 +8,7 @@ use std::path::Path;
 
 use kctl_log_format::{Fields, Format};
 
-use super::definition::{COMBINED, find_format};
+use super::definition::{COMBINED, find_format, list_stream_formats};
 use super::directives::{self, Servers};
 use crate::admin_api::listen::{Listener, Server};
 use crate::conf::kong_env::KongEnv;
@@ -47,6 +47,8 @@ pub struct ChosenLog {
     pub siblings: Vec<String>,
     /// The logs of other servers, each with the name of its format.
     pub foreign_logs: Vec<(String, String)>,
+    /// The formats of the stream proxy, which writes to the same file by default.
+    pub stream_formats: Vec<Format>,
     pub api_ports: Vec<u16>,
     pub proxy_ports: Vec<u16>,
 }
@@ -132,6 +134,12 @@ impl ChosenLog {
         }
     }
 
+    /// Why failed gRPC calls may look like successes in the log.
+    pub fn describe_grpc_gap(&self) -> Option<String> {
+        let cause = "the access log lacks the grpc-status header or trailer";
+        (!self.fields.grpc_status).then(|| cause.to_owned())
+    }
+
     fn usefulness(&self) -> Usefulness {
         let fields = self.fields;
         let count = |fields: &[bool]| fields.iter().filter(|has| **has).count();
@@ -142,9 +150,14 @@ impl ChosenLog {
             is_timely: !self.buffering.is_too_slow(),
             has_path: fields.path,
             has_original_path: self.format.has_original_path(),
-            major_fields: count(&[fields.host, fields.request_time]),
+            major_fields: count(&[fields.host, fields.request_time, fields.grpc_status]),
             promptness: Reverse(self.buffering),
-            minor_fields: count(&[fields.method, fields.upstream_status, fields.time]),
+            minor_fields: count(&[
+                fields.method,
+                fields.upstream_status,
+                fields.time,
+                fields.server_port,
+            ]),
         }
     }
 }
@@ -212,9 +225,11 @@ pub fn choose_readable<'a>(
             setting: SETTINGS.into_iter().find(is_off),
         });
     }
-    let candidates = logs
-        .iter()
-        .map(|log| examine(log, &servers, &conf, &is_readable));
+    let candidates = logs.iter().map(|log| {
+        examine(log, &servers, &conf, &is_readable, |name| {
+            find_or_guess_format(name, &conf)
+        })
+    });
     pick_most_useful(candidates.collect())
 }
 
@@ -239,7 +254,9 @@ impl ConfiguredLogs {
 }
 
 /// The best usable log, or else the problem of the first candidate.
-fn pick_most_useful(candidates: Vec<Result<ChosenLog, NoLog>>) -> Result<ChosenLog, NoLog> {
+pub(super) fn pick_most_useful(
+    candidates: Vec<Result<ChosenLog, NoLog>>,
+) -> Result<ChosenLog, NoLog> {
     let mut usable = Vec::new();
     let mut first_problem = None;
     for candidate in candidates {
@@ -257,11 +274,13 @@ fn pick_most_useful(candidates: Vec<Result<ChosenLog, NoLog>>) -> Result<ChosenL
 }
 
 /// Describes the log of a directive `access_log PATH [FORMAT [OPTION…]]`, if it is usable.
-fn examine(
+/// `look_up_format` returns a format, and the reason why it may yield no statuses.
+pub(super) fn examine(
     log: &Directive,
     servers: &Servers<'_>,
     conf: &[Directive],
     is_readable: impl Fn(&str) -> bool,
+    look_up_format: impl Fn(&str) -> Result<(Format, Option<NoLog>), NoLog>,
 ) -> Result<ChosenLog, NoLog> {
     let name = log.first().to_owned();
     let writers = find_writers_of_file(log, conf);
@@ -271,7 +290,7 @@ fn examine(
     }
 
     let format_name = format_name_of(log);
-    let (format, format_problem) = find_or_guess_format(&format_name, conf)?;
+    let (format, format_problem) = look_up_format(&format_name)?;
     let slowest_buffering = writers.into_iter().map(Buffering::of).max();
     let siblings = servers
         .main_proxy_logs()
@@ -292,6 +311,7 @@ fn examine(
         is_bypassed: !servers.is_used_by_whole_proxy(log),
         siblings: siblings.map(|other| other.first().to_owned()).collect(),
         foreign_logs: foreign_logs.collect(),
+        stream_formats: list_stream_formats(conf).into_values().collect(),
         api_ports: servers.api_ports.clone(),
         proxy_ports: servers.proxy_ports.clone(),
     })

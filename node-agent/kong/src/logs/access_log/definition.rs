@@ -1,21 +1,40 @@
 //! Finds the definition of a `log_format` among nginx's directives.
 
+use std::collections::BTreeMap;
+
 use kctl_log_format::{Escape, Format};
 
 use crate::conf::nginx_conf::{self, Directive};
 
 /// The name of the format that nginx defines itself.
 pub(super) const COMBINED: &str = "combined";
+/// The format `basic`, which Kong's template defines for the stream proxy.
+const BASIC_TEXT: &str =
+    "$remote_addr [$time_local] $protocol $status $bytes_sent $bytes_received $session_time";
 
 pub(crate) fn find_format(name: &str, directives: &[Directive]) -> Option<Format> {
     if name == COMBINED {
         return Format::combined();
     }
 
-    // The directive is `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
     let definition = directives.iter().find(|directive| {
         directive.name == "log_format" && directive.first() == name && !directive.is_in("stream")
     })?;
+    parse_definition(definition)
+}
+
+/// The formats of the stream proxy, by name.
+pub(super) fn list_stream_formats(directives: &[Directive]) -> BTreeMap<&str, Format> {
+    let defined = directives
+        .iter()
+        .filter(|directive| directive.name == "log_format" && directive.is_in("stream"))
+        .filter_map(|directive| Some((directive.first(), parse_definition(directive)?)));
+    let default = Format::parse(BASIC_TEXT, Escape::Default).map(|format| ("basic", format));
+    default.into_iter().chain(defined).collect()
+}
+
+/// Parses `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
+fn parse_definition(definition: &Directive) -> Option<Format> {
     let (escape, first_text) = match definition.args.get(1)?.as_str() {
         "escape=default" => (Escape::Default, 2),
         "escape=json" => (Escape::Json, 2),

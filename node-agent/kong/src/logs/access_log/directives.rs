@@ -96,6 +96,19 @@ impl<'a> Servers<'a> {
     }
 }
 
+/// The logs of the stream proxy; `None` if the directives do not show it.
+pub(super) fn find_stream_logs(directives: &[Directive]) -> Option<Logs<'_>> {
+    let (_, stream) = blocks(directives, "stream").next()?;
+    let passes_connections = |directive: &Directive| {
+        directive.name == "proxy_pass" && directive.first() == "kong_upstream"
+    };
+    let (_, server) =
+        blocks(stream, "server").find(|(_, body)| body.iter().any(passes_connections))?;
+    // Unlike `http`, `stream` has no log by default.
+    let outer_logs = logs_in_effect(stream, &Logs::new());
+    Some(logs_in_effect(server, &outer_logs))
+}
+
 pub(super) fn is_off(logs: &[&Directive]) -> bool {
     logs.iter().any(|log| log.first() == "off")
 }

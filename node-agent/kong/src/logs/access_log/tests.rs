@@ -207,3 +207,56 @@ fn lines_are_read_by_their_format() {
         assert_eq!(describe_line(definition, line), expected, "{line}");
     }
 }
+
+#[test]
+fn the_stream_proxy_has_its_own_logs_and_formats() {
+    for (logs, expected) in [
+        ("", "outer"),
+        ("access_log a basic; access_log b ports;", "b"),
+        ("access_log a bare;", "log_format bare has no $status"),
+        (
+            "access_log off;",
+            "nginx's configuration has access_log off",
+        ),
+    ] {
+        let prefix = tempfile::tempdir().unwrap();
+        let conf = format!(
+            "http {{ log_format bare '$status'; }}
+             stream {{ log_format ports '$msec $status $server_port'; log_format bare '$msec';
+               access_log outer basic;
+               server {{ access_log off; }} server {{ {logs} proxy_pass kong_upstream; }} }}"
+        );
+        fs::write(prefix.path().join("nginx.conf"), conf).unwrap();
+        let choice = match choose_stream_log(prefix.path(), |_| None, |_| true) {
+            Ok(log) => log.describe_status_gap().unwrap_or(log.name),
+            Err(problem) => problem.to_string(),
+        };
+        assert_eq!(choice, expected);
+    }
+}
+
+#[test]
+fn the_outcome_of_a_grpc_call_is_in_a_header_or_a_trailer() {
+    let parse = |text| Format::parse(text, kctl_log_format::Escape::Default).unwrap();
+    let format = parse("$status $sent_http_grpc_status $upstream_trailer_grpc_status");
+    assert!(format.fields.grpc_status);
+    for (line, outcome) in [
+        ("200 - -", 200),
+        ("200 - 0", 200),
+        ("200 16 -", 401),
+        ("200 - 5", 404),
+        ("200 0 13", 500),
+        ("403 0 -", 403),
+    ] {
+        let mut buffer = Vec::new();
+        let response = format.read(line.as_bytes(), &mut buffer).unwrap();
+        assert_eq!(response.outcome(), outcome, "{line}");
+    }
+    for incomplete in [
+        "$status $sent_http_grpc_status",
+        "$status $upstream_http_grpc_status $upstream_trailer_grpc_status",
+        "$status $sent_http_grpc_status$sent_trailer_grpc_status",
+    ] {
+        assert!(!parse(incomplete).fields.grpc_status, "{incomplete}");
+    }
+}

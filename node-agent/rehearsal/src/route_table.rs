@@ -24,6 +24,7 @@ mod index;
 mod inventory;
 mod keys;
 mod pools;
+mod protocols;
 mod rank;
 mod request;
 mod rule;
@@ -37,6 +38,7 @@ use group::Group;
 use grouping::Cohorts;
 use index::PathIndex;
 use inventory::Entry;
+use protocols::StreamKeys;
 use request::{Request, extract_host, extract_path};
 use rule::Methods;
 
@@ -55,6 +57,8 @@ pub struct RouteTable {
     by_label: Vec<usize>,
     groups: Vec<Group>,
     cohorts: Cohorts,
+    stream_keys: StreamKeys,
+    has_grpc_routes: bool,
     index: PathIndex,
     matches_by_host: bool,
 
@@ -84,8 +88,10 @@ pub enum Miss {
 
 impl RouteTable {
     pub fn new(inventory: Inventory) -> Self {
+        let has_grpc_routes = inventory.has_grpc_routes();
         let routes = inventory.into_routes();
-        let (groups, cohorts) = grouping::build_groups(&routes);
+        let (groups, mut cohorts) = grouping::build_groups(&routes);
+        let stream_keys = StreamKeys::build(&routes, &mut cohorts);
         let (index, groups) = PathIndex::build(groups);
         let mut routes: Vec<Entry> = routes.into_iter().map(|route| route.entry).collect();
         routes.shrink_to_fit();
@@ -98,6 +104,8 @@ impl RouteTable {
             by_label,
             groups,
             cohorts,
+            stream_keys,
+            has_grpc_routes,
             ..Self::default()
         }
     }
@@ -227,11 +235,12 @@ impl RouteTable {
         }
     }
 
-    /// Lists the key of each cohort and then of each combination, with the keys of its parts.
+    /// Lists the key of each HTTP cohort and then of each combination, with the keys of its parts.
     pub fn list_shared_keys(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
         let cohorts = self
             .cohorts
             .iter()
+            .filter(|(_, positions)| self.routes[positions[0]].is_http)
             .map(|(key, positions)| (*key, self.keys_at(positions)));
         let combinations = self
             .combinations

@@ -5,11 +5,12 @@ use crate::traffic::BlindSpots;
 use crate::word_enum;
 
 word_enum! {
-    /// The fields of [`BlindSpots`], gravest first.
+    /// The fields of [`BlindSpots`] that are about HTTP, gravest first.
     #[derive(PartialOrd, Ord)]
     pub enum Unseen {
         Statuses = "statuses",
         Paths = "paths",
+        GrpcStatuses = "grpc_statuses",
         Hosts = "hosts",
         Times = "times",
     }
@@ -19,7 +20,9 @@ impl Unseen {
     pub fn code(self) -> Code {
         match self {
             Self::Statuses => Code::STATUSES_UNSEEN,
-            Self::Paths | Self::Hosts | Self::Times => Code::ACCESS_LOG_INCOMPLETE,
+            Self::Paths | Self::GrpcStatuses | Self::Hosts | Self::Times => {
+                Code::ACCESS_LOG_INCOMPLETE
+            }
         }
     }
 
@@ -32,6 +35,7 @@ impl Unseen {
         match self {
             Self::Statuses => "status codes",
             Self::Paths => "routes",
+            Self::GrpcStatuses => "the outcome of gRPC calls",
             Self::Hosts => "hosts",
             Self::Times => "times by route",
         }
@@ -47,10 +51,14 @@ pub fn list(spots: &BlindSpots) -> Vec<(Unseen, &str)> {
     if let Some(cause) = &spots.paths {
         return vec![(Unseen::Paths, cause)];
     }
-    [(Unseen::Hosts, &spots.hosts), (Unseen::Times, &spots.times)]
-        .into_iter()
-        .filter_map(|(unseen, cause)| Some((unseen, cause.as_deref()?)))
-        .collect()
+    [
+        (Unseen::GrpcStatuses, &spots.grpc_statuses),
+        (Unseen::Hosts, &spots.hosts),
+        (Unseen::Times, &spots.times),
+    ]
+    .into_iter()
+    .filter_map(|(unseen, cause)| Some((unseen, cause.as_deref()?)))
+    .collect()
 }
 
 /// Such as "kctl does not see hosts (the access log has no $host)".

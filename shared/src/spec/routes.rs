@@ -12,6 +12,7 @@
 
 mod counts;
 mod ledger;
+mod protocol;
 mod series;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
+pub use protocol::RouteProtocol;
 pub use series::{MAX_SPANS, Series, Span};
 
 /// Most routes that a report lists for one change, and most pools.
@@ -56,6 +58,8 @@ pub type RouteKey = u64;
 pub struct RouteSet {
     /// How many of Kong's routes it selects.
     pub route_count: u32,
+    /// How many of them serve TCP, TLS or UDP.
+    pub stream_route_count: u32,
     pub members: BTreeMap<RouteKey, RouteLabel>,
     pub pools: BTreeMap<RouteKey, Pool>,
 }
@@ -75,6 +79,8 @@ pub struct Pool {
 pub struct RouteLabel {
     /// The route's name or id. For several routes: "orders or shop", "orders or 7 others".
     pub name: String,
+    #[serde(default)]
+    pub protocol: RouteProtocol,
     /// It stands for several routes.
     pub is_ambiguous: bool,
     /// The change affects each of these requests. Otherwise it may affect any of them, or none.
@@ -99,6 +105,8 @@ pub struct WatchedRoutes {
     /// Why the agent cannot count by route. The other fields are empty then.
     pub unknown: Option<String>,
     pub route_count: u32,
+    #[serde(default)]
+    pub stream_route_count: u32,
     /// The sum over the routes with [`RouteLabel::is_certain`], listed or not.
     pub total: Series,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.

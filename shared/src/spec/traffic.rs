@@ -77,6 +77,12 @@ pub struct BlindSpots {
     pub hosts: Option<String>,
     /// It does not know how long each request took.
     pub times: Option<String>,
+    /// It may take failed gRPC calls for successes. Set only if this Kong has gRPC routes.
+    pub grpc_statuses: Option<String>,
+    /// It sees no statuses of the stream proxy's connections, or too late for a watch.
+    pub connection_statuses: Option<String>,
+    /// It does not see connections that are still open. Set if this Kong has a stream proxy.
+    pub open_connections: Option<String>,
 }
 
 /// What happened on a node since it loaded a release for an operation.

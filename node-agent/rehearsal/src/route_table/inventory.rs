@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kctl_shared::routes::RouteKey;
+use kctl_shared::routes::{RouteKey, RouteProtocol};
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
 use super::keys::{combine, hash};
+use super::protocols;
 use super::rank::{LIST_MATCHERS, Rank};
 use super::rule::{self, Rule};
 use crate::entities::store::mark_regex_paths;
@@ -46,15 +47,17 @@ pub(super) struct Entry {
     pub service: Option<Arc<Identity>>,
     /// The position of its workspace among those that were read.
     pub workspace: usize,
+    pub protocol: RouteProtocol,
     pub is_http: bool,
     pub has_paths: bool,
 }
 
-/// The id and name of a route or a service.
+/// The id, name and protocol of a route or a service.
 #[derive(Debug)]
 pub(super) struct Identity {
     pub id: Box<str>,
     name: Option<Box<str>>,
+    pub speaks_grpc: bool,
 }
 
 struct Service {
@@ -65,6 +68,8 @@ struct Service {
 #[derive(Debug)]
 pub(super) struct ParsedRoute {
     pub entry: Entry,
+    /// The ports to which a stream route is limited; `None` if it may match any.
+    pub ports: Option<Vec<u16>>,
     pub rules: Vec<RankedRule>,
     matchers_hash: u64,
 }
@@ -82,6 +87,7 @@ impl Identity {
         Self {
             id: row::id(row).into(),
             name: row["name"].as_str().map(Into::into),
+            speaks_grpc: protocols::speaks_grpc(row),
         }
     }
 
@@ -121,6 +127,12 @@ impl Inventory {
             ControlFlow::Continue(())
         };
         source.scan(Query::All(Kind::Routes), &mut add_route).await
+    }
+
+    pub fn has_grpc_routes(&self) -> bool {
+        self.routes
+            .iter()
+            .any(|route| route.entry.protocol == RouteProtocol::Grpc)
     }
 
     /// How many rows were read.
@@ -175,8 +187,10 @@ fn parse_route(
         // Without a database, an unnamed route gets another id on each node and at each reload.
         None => matchers_hash,
     };
+    let ports = protocols::list_ports(&row);
     let entry = Entry {
         key,
+        protocol: protocols::classify(&row, service.as_deref()),
         identity,
         service,
         workspace,
@@ -190,6 +204,7 @@ fn parse_route(
     };
     ParsedRoute {
         entry,
+        ports,
         rules,
         matchers_hash,
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::{Pool, RouteKey, RouteSet};
+use kctl_shared::routes::{Pool, Protocol, RouteKey, RouteSet};
 
 use super::effects::{Attachment, Effect, Effects};
 use super::inventory::Entry;
@@ -39,7 +39,7 @@ struct Membership {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Config {
     workspace: usize,
-    is_http: bool,
+    protocol: Protocol,
     effect: Effect,
     place: String,
 }
@@ -54,7 +54,7 @@ impl Config {
         };
         Some(Self {
             workspace: route.workspace,
-            is_http: route.is_http,
+            protocol: route.protocol,
             effect,
             place,
         })

@@ -25,7 +25,6 @@ pub struct Selection {
     pools: Pools,
     /// How many of the table's combinations `set` has considered.
     seen_combinations: usize,
-    has_stream_routes: bool,
 }
 
 /// What the label of an affected key needs.
@@ -74,11 +73,6 @@ impl Selection {
         self.affected.contains_key(&key)
     }
 
-    /// The change affects routes, but none of them serves HTTP.
-    pub fn has_only_stream_routes(&self) -> bool {
-        self.has_stream_routes && self.set.route_count == 0
-    }
-
     /// Returns the set, with the combinations that `table` has met by now. The keys in `doubted`
     /// may have counted requests that matched no route, so they are no longer certain.
     pub fn update(&mut self, table: &RouteTable, doubted: &BTreeSet<RouteKey>) -> Arc<RouteSet> {
@@ -94,14 +88,13 @@ impl Selection {
             let Some((effect, _)) = effects.on_route(route) else {
                 continue;
             };
-            if route.is_http {
-                let affected = Affected {
-                    namesake: position,
-                    is_certain: effect == Effect::AllRequests,
-                };
-                self.affected.insert(route.key, affected);
-            } else {
-                self.has_stream_routes = true;
+            let affected = Affected {
+                namesake: position,
+                is_certain: effect == Effect::AllRequests,
+            };
+            self.affected.insert(route.key, affected);
+            if !route.is_http {
+                Arc::make_mut(&mut self.set).stream_route_count += 1;
             }
         }
     }
@@ -183,6 +176,7 @@ fn write_label(table: &RouteTable, parts: &[RouteKey], affected: Affected) -> Ro
     };
     RouteLabel {
         name,
+        protocol: table.find_protocol(routes.positions()),
         is_ambiguous: other.is_some(),
         is_certain: affected.is_certain,
         ..RouteLabel::default()

@@ -308,12 +308,40 @@ fn a_plugin_selects_the_routes_on_which_it_runs() {
 }
 
 #[test]
-fn stream_routes_are_not_counted() {
-    let (_, selection) = select_plugin(&[json!({
-        "routes": [{"protocols": ["tcp"], "destinations": [{"port": 9}]}],
-        "plugins": [{"name": "mine"}],
-    })]);
-    assert!(selection.has_only_stream_routes());
+fn a_connection_counts_for_the_stream_routes_of_its_port() {
+    let (table, mut selection) = select_plugin(&[json!({"routes": [
+        {"name": "db", "protocols": ["tcp"], "destinations": [{"port": 1}],
+            "plugins": [{"name": "mine"}]},
+        {"name": "dns", "protocols": ["udp"], "destinations": [{"port": 2}]},
+        {"name": "web", "paths": ["/"]},
+    ]})]);
+    let set = selection.update(&table, &BTreeSet::new());
+    assert_eq!((set.route_count, set.stream_route_count), (1, 1));
+    for (port, expected) in [
+        (Some(1), Some(("db", true))),
+        (Some(2), None),
+        (None, Some(("db or dns", false))),
+    ] {
+        let label = set.members.get(&table.attribute_connection(port).unwrap());
+        assert_eq!(
+            label.map(|label| (&*label.name, label.is_certain)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_route_speaks_grpc_if_its_service_does() {
+    for protocol in ["grpc", "http"] {
+        let routes = json!([{"name": "r", "paths": ["/"]}]);
+        let service = json!({"name": "s", "url": format!("{protocol}://a.test"), "routes": routes});
+        let table = read(
+            &open(&[json!({"services": [service]})]),
+            Router::Traditional,
+        );
+        let label = find_label(&table, table.find_by_label("r").unwrap(), None).unwrap();
+        assert_eq!(label.protocol.as_str(), protocol);
+    }
 }
 
 #[test]

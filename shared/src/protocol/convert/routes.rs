@@ -46,7 +46,7 @@ message!(RouteScope {
 message!(RouteReport { all, watches });
 
 message! {
-    WatchedRoutes { unknown, route_count, total, omits_routes, omits_changes }
+    WatchedRoutes { unknown, route_count, stream_route_count, total, omits_routes, omits_changes }
     to_wire(routes) {
         watch: String::new(),
         listed: routes.listed.to_wire(),
@@ -62,6 +62,7 @@ entry!(WatchedRoutes { watch: String, .. });
 
 message!(RouteLabel {
     name,
+    protocol,
     is_ambiguous,
     is_certain,
     is_pooled

@@ -82,6 +82,9 @@ message! {
 
 message!(BlindSpots {
     statuses,
+    grpc_statuses,
+    connection_statuses,
+    open_connections,
     paths,
     hosts,
     times

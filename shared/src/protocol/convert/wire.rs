@@ -11,6 +11,7 @@ use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
+use crate::routes::RouteProtocol;
 use crate::spec::{KongRole, KongState, PreflightCheck, Purpose, Stage, StepWord};
 
 /// A domain value whose protobuf form has the type `P`.
@@ -145,6 +146,8 @@ scalars! {
     OperationId as String: ToString::to_string, |text| Ok(OperationId::new(text));
 
     // For these, an unknown word is read as the default.
+    RouteProtocol as String: ToString::to_string,
+        |text| Ok(RouteProtocol::parse(&text).unwrap_or_default());
     KongState as String: ToString::to_string,
         |text| Ok(KongState::parse(&text).unwrap_or_default());
     PreflightCheck as String: ToString::to_string,

@@ -183,6 +183,7 @@ impl RouteLedger {
         });
         WatchedRoutes {
             route_count: set.route_count,
+            stream_route_count: set.stream_route_count,
             total: sums.total.clone(),
             listed: listed.collect(),
             pools: pools.collect(),

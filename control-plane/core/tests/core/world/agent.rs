@@ -15,14 +15,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::rehearsal_text::describe_failure;
-use kctl_shared::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
+use kctl_shared::routes::{
+    RouteCounts, RouteLabel, RouteLedger, RouteProtocol, RouteReport, RouteSet,
+};
 use kctl_shared::spec::{
     Entity, EntityReport, EntityTask, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus,
     PluginSpec, PluginStatus, ReleaseRef, Stage,
 };
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
-use kctl_shared::traffic::{TrafficReport, Watch};
+use kctl_shared::traffic::{BlindSpots, TrafficReport, Watch};
 
 use super::plugin;
 
@@ -50,6 +52,7 @@ pub struct Agent {
     timeline: Timeline,
     /// The routes of the plugin. Without any, the agent does not count by route.
     pub routes: Vec<Route>,
+    pub blind_spots: BlindSpots,
     ledger: RouteLedger,
     /// Kong has reloaded since the timeline was last extended.
     has_reloaded: bool,
@@ -297,7 +300,12 @@ impl Agent {
         if self.routes.is_empty() {
             return None;
         }
+        let stream_routes = self
+            .routes
+            .iter()
+            .filter(|route| route.label.protocol == RouteProtocol::Stream);
         let set = RouteSet {
+            stream_route_count: stream_routes.count() as u32,
             route_count: self.routes.len() as u32,
             members: (0..)
                 .zip(self.routes.iter().map(|route| route.label.clone()))
@@ -354,6 +362,7 @@ impl Agent {
             watches: watches.collect(),
             timeline: self.timeline.clone(),
             routes: self.route_report(),
+            blind_spots: self.blind_spots.clone(),
             ..TrafficReport::default()
         }
     }

@@ -259,6 +259,10 @@ impl World {
         self.agent(n).routes = routes.to_vec();
     }
 
+    pub fn set_blind_spots(&mut self, n: usize, spots: kctl_shared::traffic::BlindSpots) {
+        self.agent(n).blind_spots = spots;
+    }
+
     /// Sets what the node sees of traffic whenever it watches a release.
     pub fn set_watch(&mut self, n: usize, watch: Watch) {
         self.agent(n).watch = watch;

@@ -1,0 +1,115 @@
+//! Recognizes gRPC routes and stream routes, and attributes connections to stream routes.
+//!
+//! A log tells at most the port of a connection. So the stream routes that may match a port are a
+//! *cohort*, which is counted under one *key*. All stream routes are the cohort of an unknown port.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::routes::{RouteKey, RouteProtocol};
+use serde_json::Value;
+
+use super::RouteTable;
+use super::grouping::Cohorts;
+use super::inventory::{Identity, ParsedRoute};
+use super::keys::hash;
+use crate::entities::row;
+
+#[derive(Debug, Default)]
+pub(super) struct StreamKeys {
+    by_port: BTreeMap<u16, RouteKey>,
+    /// `None` without stream routes.
+    of_all_routes: Option<RouteKey>,
+}
+
+impl StreamKeys {
+    /// Adds the keys that stand for several routes to `cohorts`.
+    pub fn build(routes: &[ParsedRoute], cohorts: &mut Cohorts) -> Self {
+        let mut register = |name: &str, positions: Vec<usize>| match positions.len() {
+            0 => None,
+            1 => Some(routes[positions[0]].entry.key),
+            _ => {
+                cohorts.insert(hash(name), positions);
+                Some(hash(name))
+            }
+        };
+        let streams: Vec<usize> = (0..routes.len())
+            .filter(|at| !routes[*at].entry.is_http)
+            .collect();
+        let ports: BTreeSet<u16> = streams
+            .iter()
+            .flat_map(|at| routes[*at].ports.iter().flatten().copied())
+            .collect();
+
+        let mut by_port = BTreeMap::new();
+        for port in ports {
+            let may_match = |at: &usize| {
+                routes[*at]
+                    .ports
+                    .as_ref()
+                    .is_none_or(|own| own.contains(&port))
+            };
+            let positions = streams.iter().copied().filter(may_match).collect();
+            if let Some(key) = register(&format!("stream port {port}"), positions) {
+                by_port.insert(port, key);
+            }
+        }
+        Self {
+            by_port,
+            of_all_routes: register("stream routes", streams),
+        }
+    }
+}
+
+impl RouteTable {
+    /// Finds the key for a connection of the stream proxy; `None` without stream routes.
+    pub fn attribute_connection(&self, port: Option<u16>) -> Option<RouteKey> {
+        let keys = &self.stream_keys;
+        let of_port = port.and_then(|port| keys.by_port.get(&port).copied());
+        of_port.or(keys.of_all_routes)
+    }
+
+    pub fn has_grpc_routes(&self) -> bool {
+        self.has_grpc_routes
+    }
+
+    /// The protocol of the routes at `positions`, which are counted together.
+    pub(super) fn find_protocol(&self, positions: impl Iterator<Item = usize>) -> RouteProtocol {
+        let mut protocols = positions.map(|at| self.routes[at].protocol);
+        // Only gRPC mixes with another protocol, and a cohort can have thousands of routes.
+        let protocol = if self.has_grpc_routes {
+            protocols.max()
+        } else {
+            protocols.next()
+        };
+        protocol.unwrap_or_default()
+    }
+}
+
+pub(super) fn classify(route: &Value, service: Option<&Identity>) -> RouteProtocol {
+    if !row::has_protocol(route, &row::HTTP_PROTOCOLS) {
+        RouteProtocol::Stream
+    } else if speaks_grpc(route) || service.is_some_and(|service| service.speaks_grpc) {
+        // Kong also passes gRPC calls on a route for HTTP.
+        RouteProtocol::Grpc
+    } else {
+        RouteProtocol::Http
+    }
+}
+
+/// Takes a route or a service.
+pub(super) fn speaks_grpc(entity: &Value) -> bool {
+    let scheme = entity["url"].as_str().or(entity["protocol"].as_str());
+    scheme.is_some_and(|scheme| scheme.starts_with("grpc"))
+        || row::has_protocol(entity, &["grpc", "grpcs"])
+}
+
+/// The ports of a route's destinations; `None` if it may match any port.
+pub(super) fn list_ports(route: &Value) -> Option<Vec<u16>> {
+    let destinations = route["destinations"]
+        .as_array()
+        .filter(|list| !list.is_empty())?;
+    destinations
+        .iter()
+        .map(|destination| u16::try_from(destination["port"].as_u64()?).ok())
+        .collect()
+}

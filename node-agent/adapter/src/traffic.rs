@@ -3,6 +3,7 @@
 //! | Source | Gives | Module |
 //! |---|---|---|
 //! | The access log | Responses by route and status | `responses` |
+//! | The stream proxy's log | Connections by route and status | `stream_proxy` |
 //! | The error logs | Lua errors, crashes and failures of upstreams | `sampler` |
 //! | Both logs, in the first sample | The minutes before the agent started | `history` |
 //! | `/status` and `/metrics` | Requests in flight; what the access log lacks | `gauges` |
@@ -31,6 +32,7 @@ mod sent_probes;
 mod silence;
 mod sources;
 pub(crate) mod state;
+mod stream_proxy;
 mod upstreams;
 mod witness;
 
@@ -92,10 +94,12 @@ impl Traffic for Kong {
         if !has_proxy(&prepared) {
             sample.is_counted = true;
         }
-        // Blind spots are facts about HTTP requests that the agent cannot see. Without an HTTP
-        // proxy, there are none to report.
+        // The blind spots so far are about HTTP requests, which need an HTTP proxy.
         if matches!(prepared.listener(Server::Proxy), Listener::Off) {
             sample.blind_spots = BlindSpots::default();
+        }
+        if let Some(proxy) = &sampler.stream_proxy {
+            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::now());
         }
         Some(sample)
     }
@@ -236,6 +240,10 @@ impl sources::RouteLookup for routes::Routes {
 
     fn matches_by_host(&self) -> bool {
         self.matches_by_host()
+    }
+
+    fn has_grpc_routes(&self) -> bool {
+        self.has_grpc_routes()
     }
 
     fn list_groups(&self) -> handover::Groups {

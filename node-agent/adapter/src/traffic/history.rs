@@ -42,13 +42,23 @@ impl Kong {
     ) -> LogHistory {
         let mut lines =
             sampler.read_access_log(Age::Before(Timestamp::now()), &mut self.traffic.routes());
+        record_starting_point(sampler, tree, &lines);
+        let connections =
+            sampler.read_connections(Age::Before(Timestamp::now()), &self.traffic.routes());
+        let has_undated_connections = connections
+            .lines
+            .batches
+            .iter()
+            .any(|batch| batch.period.is_none());
+        lines.batches.extend(connections.lines.batches);
+        lines.batches.sort_by_key(|batch| batch.period);
         // A batch without a time has no place in the history.
         lines.batches.retain(|batch| batch.period.is_some());
         blame_upstream_for_gateway_errors(&mut lines);
         let answers = sum_by_second(&lines);
-        sampler.has_history = is_history_complete(sampler, prepared, &lines);
+        sampler.has_history =
+            is_history_complete(sampler, prepared, &lines) && !has_undated_connections;
 
-        record_starting_point(sampler, tree, &lines);
         sampler.sources.add_answers(lines.batches, sample);
 
         let mut errors = Vec::new();
@@ -159,8 +169,8 @@ fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
         .batches
         .iter()
         .filter_map(|batch| Some((batch.period?.earliest, Counts::from(batch.counts))));
-    // Lines in another format, such as the sessions of a stream proxy, count without a status.
-    let sessions = lines.sessions.iter().map(|(&time, &requests)| {
+    // Lines in another format count without a status.
+    let unreadable = lines.unreadable_by_time.iter().map(|(&time, &requests)| {
         (
             time,
             Counts {
@@ -170,7 +180,7 @@ fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {
         )
     });
     let mut seconds = BTreeMap::<Timestamp, Counts>::new();
-    for (time, counts) in responses.chain(sessions) {
+    for (time, counts) in responses.chain(unreadable) {
         let start_of_second = time.minus_ms(time.0 % 1_000);
         *seconds.entry(start_of_second).or_default() += counts;
     }

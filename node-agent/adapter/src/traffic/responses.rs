@@ -95,16 +95,12 @@ pub(super) struct Lines {
     pub probes: RouteCounts,
     /// The number of all responses, with probes and outdated lines.
     pub responses: u64,
-    /// Other lines, if only the proxy writes to the file. Each is a request or a stream session.
+    /// Other lines, if only the proxy writes to the file. Each is a request.
     pub unreadable: u64,
-    /// Those of `unreadable` that have Kong's format for stream sessions. The check for
-    /// unlogged HTTP requests subtracts them.
-    pub session_count: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// Past traffic without a status, by second: the stream sessions, and any other `unreadable`
-    /// line with a recent time in brackets. Empty for [`Age::Fresh`].
-    pub sessions: BTreeMap<Timestamp, u64>,
+    /// The `unreadable` lines with a recent time in brackets, by second. Empty for [`Age::Fresh`].
+    pub unreadable_by_time: BTreeMap<Timestamp, u64>,
 }
 
 /// Whether the times of lines matter.
@@ -252,18 +248,20 @@ impl Counter<'_, '_> {
     fn count_response(&mut self, response: &Response<'_>) {
         self.lines.responses += 1;
         let period = self.parse_time(response.time);
-        let mut counts = RouteCounts::of(1, response.status, response.request_time_ms);
         let is_probe = self.probes.claim(response, period);
         if is_probe {
-            self.lines.probes += counts;
+            self.lines.probes += RouteCounts::of(1, response.status, response.request_time_ms);
             return;
         }
         if period.is_some_and(|period| self.is_outdated(period)) {
             return;
         }
 
+        let mut counts = RouteCounts::of(1, response.outcome(), response.request_time_ms);
         // `counts` has only this response. Its 5xx is the upstream's fault if that sent one too.
-        if matches!(response.upstream_status, Some(500..600)) {
+        // A gRPC server sends its errors with HTTP status 200.
+        let is_passed_on = response.upstream_status == Some(response.status);
+        if is_passed_on || matches!(response.upstream_status, Some(500..600)) {
             counts.upstream_errors = counts.server_errors;
         }
         let key = BatchKey {
@@ -282,19 +280,21 @@ impl Counter<'_, '_> {
         if self.sharing != Sharing::Exclusive || line.is_empty() {
             return;
         }
-        self.lines.unreadable += 1;
-        // Kong logs stream sessions to the same file, with the time in brackets:
-        // `10.0.0.1 [02/Jan/2027:10:00:00 +0000] TCP 200 …`
-        let mut parts = line.split(|byte| matches!(byte, b'[' | b']'));
-        let time = parts.nth(1);
-        let rest = parts.next().unwrap_or_default();
-        if rest.starts_with(b" TCP ") || rest.starts_with(b" UDP ") {
-            self.lines.session_count += 1;
+        // The connections of the stream proxy have their own reader.
+        let mut stream_formats = self.log.stream_formats.iter();
+        if stream_formats.any(|format| format.read(line, &mut Vec::new()).is_some()) {
+            return;
         }
+        self.lines.unreadable += 1;
+        let time = line.split(|byte| matches!(byte, b'[' | b']')).nth(1);
         if let Some(period) = self.parse_time(time)
             && !self.is_outdated(period)
         {
-            *self.lines.sessions.entry(period.earliest).or_default() += 1;
+            *self
+                .lines
+                .unreadable_by_time
+                .entry(period.earliest)
+                .or_default() += 1;
         }
     }
 
@@ -308,13 +308,13 @@ impl Counter<'_, '_> {
     }
 
     fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
-        let target = response.target?;
         let names_server = response.server_name.is_some() || response.server_port.is_some();
         if self.sharing != Sharing::SameFormat || names_server {
             return (self.attribute)(response, None);
         }
 
         // The line may be from one of Kong's APIs, and only its path can tell.
+        let target = response.target?;
         if MONITORED_PATHS.contains(&target) {
             return None;
         }

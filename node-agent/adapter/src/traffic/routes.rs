@@ -107,6 +107,20 @@ impl Routes {
         key
     }
 
+    /// Finds the route of a connection to the stream proxy.
+    pub fn attribute_connection(&self, port: Option<u16>) -> Option<RouteKey> {
+        let key = self.table.attribute_connection(port);
+        self.raise_need(match key {
+            Some(_) => Need::Traffic,
+            None => Need::UnknownRoute,
+        });
+        key
+    }
+
+    pub fn has_grpc_routes(&self) -> bool {
+        self.table.has_grpc_routes()
+    }
+
     pub fn matches_by_host(&self) -> bool {
         self.table.matches_by_host()
     }
@@ -123,9 +137,6 @@ impl Routes {
         self.note_crowded_watches();
         let sets = self.lookups.iter_mut().map(|(watch, lookup)| {
             let set = match &mut lookup.selection {
-                Ok(selection) if selection.has_only_stream_routes() => {
-                    Err("it has only stream routes".to_owned())
-                }
                 Ok(_) if self.crowded_watches.contains(watch) => {
                     Err("the access log cannot tell its routes from many others".to_owned())
                 }

@@ -24,12 +24,13 @@ use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
 pub(super) use self::lua_files::list_modules;
-use super::listeners::has_proxy;
+use super::listeners::{StreamListeners, has_proxy};
 use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
 use super::responses::{AccessLog, Age, Lines};
 use super::routes::Routes;
 use super::sent_probes::SentProbes;
 use super::sources::{Inputs, Sources};
+use super::stream_proxy::{Connections, StreamProxy};
 use super::upstreams::{self, FailureCounts};
 
 /// One sample keeps at most this many of the lines that plugins logged themselves.
@@ -45,6 +46,7 @@ pub(super) struct Sampler {
     pub(super) worker_set: Option<WorkerSet>,
     pub(super) error_logs: Vec<LogFile>,
     pub(super) access_log: Option<AccessLog>,
+    pub(super) stream_proxy: Option<StreamProxy>,
     /// The test requests that the agent has sent through the proxy.
     pub(super) probes: SentProbes,
     pub(super) sources: Sources,
@@ -109,6 +111,26 @@ impl Sampler {
             self.access_log = Some(AccessLog::new(file, chosen.clone(), sharing));
         }
         self.sources.set_log(choice);
+        self.open_stream_log(prefix, prepared, master, history_bytes);
+    }
+
+    fn open_stream_log(
+        &mut self,
+        prefix: &Path,
+        prepared: &KongEnv,
+        master: i32,
+        history_bytes: u64,
+    ) {
+        let mut open_logs =
+            Vec::from_iter(self.stream_proxy.take().and_then(StreamProxy::into_file));
+        let Some(listeners) = StreamListeners::of(|key| prepared.get(key)) else {
+            return;
+        };
+        let locate = |name: &str| log_file::locate_for(master, prefix, name);
+        let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
+        let choice = access_log::choose_stream_log(prefix, |key| prepared.get(key), is_readable);
+        let open = |name: &str| reuse_or_open(&mut open_logs, &locate(name), history_bytes);
+        self.stream_proxy = Some(StreamProxy::new(listeners, choice, open));
     }
 
     /// Removes all log files from the sampler, so that the caller can reuse or close them.
@@ -151,6 +173,7 @@ impl Sampler {
         // nginx logs an upstream's failure before the response. So if the error log is read second,
         // it has the failure behind every response that was read.
         let lines = self.read_access_log(age, routes);
+        let connections = self.read_connections(Age::Fresh, routes);
         let totals = self.read_error_logs(prepared, master, routes, sample);
         sample.exits = self.read_exits(prepared);
 
@@ -160,6 +183,7 @@ impl Sampler {
         }
         Inputs {
             lines,
+            connections,
             // If the error log was not read in full, the failures are unknown rather than zero.
             failures: sample
                 .unreadable
@@ -175,6 +199,15 @@ impl Sampler {
         };
         log.read(age, &mut self.probes, &mut |response, admin_segment| {
             find_route_of_response(response, admin_segment, routes)
+        })
+    }
+
+    pub(super) fn read_connections(&mut self, age: Age, routes: &Routes) -> Connections {
+        let Some(proxy) = &mut self.stream_proxy else {
+            return Connections::default();
+        };
+        proxy.read(age, Timestamp::now(), |port| {
+            routes.attribute_connection(port)
         })
     }
 

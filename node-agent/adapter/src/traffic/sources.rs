@@ -17,6 +17,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod blind_spots;
+mod connections;
 mod merge;
 
 use kctl_agent_core::gateway::TrafficSample;
@@ -31,12 +32,14 @@ use super::reloads::Reloads;
 use super::request_counter::RequestCounter;
 use super::responses::Lines;
 use super::silence::{Silence, Tally, Witness};
+use super::stream_proxy::Connections;
 use super::upstreams::{FailureCounts, UpstreamFailures};
 
 /// What is known about Kong's routes.
 pub(super) trait RouteLookup {
     fn find_by_label(&self, label: &str) -> Option<RouteKey>;
     fn matches_by_host(&self) -> bool;
+    fn has_grpc_routes(&self) -> bool;
     fn list_groups(&self) -> Groups;
 }
 
@@ -44,6 +47,7 @@ pub(super) trait RouteLookup {
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
     pub lines: Lines,
+    pub connections: Connections,
     /// `None` without a complete error log.
     pub failures: Option<FailureCounts>,
     /// The rise of nginx's counter; `None` if no API shows it.
@@ -76,6 +80,7 @@ pub(super) struct Sources {
     /// access log and the metrics each have a copy, because both may show that response.
     failures_for_log: UpstreamFailures,
     failures_for_metrics: UpstreamFailures,
+    failures_for_connections: UpstreamFailures,
     /// When responses were last taken from the log in preference to the metrics. After a switch to
     /// the metrics, their batches from before then are dropped as duplicates.
     log_used_at: Timestamp,
@@ -93,6 +98,7 @@ impl Default for Sources {
             handover: Handover::default(),
             failures_for_log: UpstreamFailures::default(),
             failures_for_metrics: UpstreamFailures::default(),
+            failures_for_connections: UpstreamFailures::default(),
             log_used_at: Timestamp::default(),
         }
     }
@@ -136,7 +142,7 @@ impl Sources {
     /// next sample. If the log lacks lines, `witness` is asked for causes, such as a full disk.
     pub fn combine(
         &mut self,
-        inputs: Inputs,
+        mut inputs: Inputs,
         routes: &impl RouteLookup,
         witness: &impl Witness,
         sample: &mut TrafficSample,
@@ -148,10 +154,15 @@ impl Sources {
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
         sample.is_counted = self.can_count_requests(&inputs);
+        let connections = self.take_connections(&mut inputs, now);
         self.add_responses(inputs, lack, routes, sample, now);
         sample.blind_spots = self.list_blind_spots(lack, routes);
         let uses_metrics = self.prefers_metrics(lack) || self.handover.is_active();
         sample.are_statuses_delayed = uses_metrics || self.is_buffered();
+        if routes.has_grpc_routes() {
+            sample.blind_spots.grpc_statuses = self.explain_missing_grpc_statuses(uses_metrics);
+        }
+        self.add_connections(connections, sample);
 
         self.choose_demand(lack, now)
     }
@@ -173,8 +184,7 @@ impl Sources {
         let tally = Tally {
             counted: inputs.counted.unwrap_or_default(),
             logged: inputs.lines.responses,
-            // Lines of TCP and UDP sessions are unreadable too, but are no HTTP requests.
-            unreadable: inputs.lines.unreadable - inputs.lines.session_count,
+            unreadable: inputs.lines.unreadable,
             in_flight: sample.least_in_flight,
         };
         self.silence.has_had_lines |= tally.logged > 0;

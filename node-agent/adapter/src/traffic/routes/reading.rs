@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::Version;
 use super::schedule::{Need, Outcome};
 use crate::Kong;
-use crate::traffic::listeners::has_proxy;
+use crate::traffic::listeners::{StreamListeners, has_proxy};
 
 /// A node whose last request is older than this counts as idle when the agent starts.
 const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
@@ -42,14 +42,25 @@ impl Kong {
         }
     }
 
-    /// The time since the access log was last written; `None` if it is empty or cannot be found.
+    /// The time since an access log was last written; `None` if all are empty or cannot be found.
     fn find_age_of_last_request(&self) -> Option<Duration> {
         let prepared = self.read_prepared_cached().ok()?;
         let master = self.running_processes().ok()?.master.pid;
-        let log = access_log::choose(self.prefix(), &prepared).ok()?;
-        let metadata = fs::metadata(log_file::locate_for(master, self.prefix(), &log.name)).ok()?;
-        let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
-        (metadata.len() > 0).then_some(age)
+        let mut logs = vec![access_log::choose(self.prefix(), &prepared)];
+        if StreamListeners::of(|key| prepared.get(key)).is_some() {
+            logs.push(access_log::choose_stream_log(
+                self.prefix(),
+                |key| prepared.get(key),
+                |_| true,
+            ));
+        }
+        let ages = logs.into_iter().flatten().filter_map(|log| {
+            let metadata =
+                fs::metadata(log_file::locate_for(master, self.prefix(), &log.name)).ok()?;
+            let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
+            (metadata.len() > 0).then_some(age)
+        });
+        ages.min()
     }
 
     pub(crate) async fn read_routes_if_due(&self, watches: &RouteWatches) {

@@ -31,6 +31,15 @@ impl Sources {
         }
     }
 
+    pub(super) fn explain_missing_grpc_statuses(&self, uses_metrics: bool) -> Option<String> {
+        match &self.log {
+            Ok(log) if !log.fields.grpc_status => log.describe_grpc_gap(),
+            Ok(_) if uses_metrics => Some("the prometheus plugin has no grpc-status".to_owned()),
+            Ok(_) => None,
+            Err(problem) => Some(problem.to_string()),
+        }
+    }
+
     fn list_blind_spots_of_metrics(&self, status_gap: Option<String>) -> BlindSpots {
         let mut spots = BlindSpots::default();
         if self.metrics.coverage != Coverage::Most {

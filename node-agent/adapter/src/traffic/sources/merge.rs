@@ -191,7 +191,7 @@ impl Sources {
     }
 
     /// Sums the statuses for the node's totals. Skips batches from before the latest reload.
-    fn sum_statuses(&self, batches: &[Batch]) -> Counts {
+    pub(super) fn sum_statuses(&self, batches: &[Batch]) -> Counts {
         let since_reload = batches.iter().filter(|batch| match batch.period {
             Some(period) => self.reloads.is_after_latest(period),
             None => true,

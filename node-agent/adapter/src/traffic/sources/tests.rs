@@ -4,23 +4,27 @@ use std::fs::{self, File};
 use std::io::Write as _;
 
 use kctl_kong::admin_api::scrape;
-use kctl_kong::logs::access_log::choose_readable;
+use kctl_kong::logs::access_log::{choose_readable, choose_stream_log};
 use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::Period;
 use kctl_shared::routes::RouteCounts;
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::BlindSpots;
 
+use super::super::listeners::StreamListeners;
 use super::super::log_files::Sharing;
 use super::super::responses::{AccessLog, Age};
 use super::super::sent_probes::SentProbes;
 use super::super::silence::Clients;
+use super::super::stream_proxy::StreamProxy;
 use super::*;
 
 const CONF: &str = "http { log_format plain '$status $request_uri';
     log_format timed '$status $request_uri $msec';
     log_format upstream '$status $request_uri $upstream_status';
     log_format lasting '$status $request_uri $request_time';
+    log_format grpc '$status $request_uri $upstream_status '
+        '$sent_http_grpc_status $sent_trailer_grpc_status';
     log_format bare '$request_uri';
     log_format tall '{\n$status\n$request_uri }'; }";
 /// The key under which a log counts the routes 1 and 2 together.
@@ -31,6 +35,7 @@ const GROUP: RouteKey = 12;
 struct World {
     has_hosts: bool,
     has_clients: bool,
+    has_grpc_routes: bool,
 }
 
 impl RouteLookup for World {
@@ -40,6 +45,10 @@ impl RouteLookup for World {
 
     fn matches_by_host(&self) -> bool {
         self.has_hosts
+    }
+
+    fn has_grpc_routes(&self) -> bool {
+        self.has_grpc_routes
     }
 
     fn list_groups(&self) -> Groups {
@@ -64,6 +73,7 @@ struct Node {
     _prefix: tempfile::TempDir,
     writer: File,
     log: Option<AccessLog>,
+    stream_proxy: StreamProxy,
     sources: Sources,
     world: World,
     probes: SentProbes,
@@ -89,9 +99,17 @@ impl Node {
         let mut sources = Sources::default();
         sources.set_log(chosen.clone());
         sources.begin(Timestamp(0), None);
+        let writer = File::create(&path).unwrap();
+        let listen = |key: &str| (key == "stream_listen").then_some("[::]:7, [::]:8 udp");
+        let stream_proxy = StreamProxy::new(
+            StreamListeners::of(listen).unwrap(),
+            choose_stream_log(prefix.path(), listen, |_| true),
+            |_| LogFile::near_end(&path, 0),
+        );
         let mut node = Self {
             _prefix: prefix,
-            writer: File::create(&path).unwrap(),
+            writer,
+            stream_proxy,
             log: chosen
                 .ok()
                 .map(|log| AccessLog::new(LogFile::near_end(&path, 0), log, Sharing::Exclusive)),
@@ -138,6 +156,9 @@ impl Node {
         });
         let inputs = Inputs {
             lines: lines.unwrap_or_default(),
+            connections: self
+                .stream_proxy
+                .read(Age::Fresh, now, |port| port.map(RouteKey::from)),
             failures: Some(std::mem::take(&mut self.failures)),
             counted: self.has_counter.then_some(counted),
             scrape,
@@ -404,4 +425,43 @@ fn a_log_in_a_poor_format_gives_what_it_has() {
         assert_eq!(sum_route(&sample, 1).answers(), answers);
         assert_eq!(sample.blind_spots.paths.is_some(), answers == 0);
     }
+}
+
+#[test]
+fn connections_count_once_beside_requests_and_have_no_latency() {
+    let mut node = Node::start("log plain");
+    node.failures.insert(None, 1);
+    let connections = [
+        "TCP 403 0 0 0.000",
+        "TCP 502 0 0 0.001",
+        "UDP 200 1 1 60.000",
+    ]
+    .map(|end| format!("::1 [01/Jan/1970:00:01:40 +0000] {end}\n"));
+    let sample = node.sample(1, &format!("200 /1\n{}", connections.concat()));
+    assert_eq!((sample.counts.requests, sample.counts.answers()), (4, 4));
+    let tcp = sum_route(&sample, 7);
+    assert_eq!((tcp.denials, tcp.upstream_errors), (1, 1));
+    assert_eq!(sum_route(&sample, 8), RouteCounts::of(1, 200, None));
+
+    let mut spots = BlindSpots::default();
+    node.stream_proxy.add_blind_spots(&mut spots, node.now);
+    assert!(spots.connection_statuses.unwrap().contains("last long"));
+}
+
+#[test]
+fn grpc_calls_count_by_their_own_status_or_are_a_blind_spot() {
+    let mut node = Node::start("log grpc");
+    node.world.has_grpc_routes = true;
+    let sample = node.sample(
+        4,
+        "200 /1 200 - 0\n200 /1 - 16 -\n200 /1 - 13 -\n200 /1 200 - 14\n",
+    );
+    let counts = sum_route(&sample, 1);
+    assert_eq!((counts.successes, counts.denials), (1, 1));
+    assert_eq!((counts.server_errors, counts.upstream_errors), (2, 1));
+    assert_eq!(sample.blind_spots.grpc_statuses, None);
+
+    let mut node = Node::start("log plain");
+    node.world.has_grpc_routes = true;
+    assert!(node.sample(0, "").blind_spots.grpc_statuses.is_some());
 }

@@ -1,0 +1,41 @@
+//! Adds the connections of the stream proxy to a traffic sample. Each counts like a request.
+//!
+//! Their only source is the stream proxy's log: nginx's request counter leaves them out.
+
+use kctl_agent_core::gateway::TrafficSample;
+use kctl_kong::logs::access_log::Buffering;
+use kctl_shared::time::Timestamp;
+
+use super::{Inputs, Sources};
+use crate::traffic::stream_proxy::Connections;
+use crate::traffic::upstreams::Source;
+
+impl Sources {
+    /// Estimates when buffered connections ended, and marks the 5xx that upstreams have caused.
+    pub(super) fn take_connections(&mut self, inputs: &mut Inputs, now: Timestamp) -> Connections {
+        let mut connections = std::mem::take(&mut inputs.connections);
+        let batches = &mut connections.lines.batches;
+        if connections.buffering != Buffering::None {
+            let estimate = self.reloads.estimate_period(connections.buffering);
+            for batch in batches.iter_mut() {
+                batch.period = batch.period.or(estimate);
+            }
+        }
+        // The error log names no route for a connection, so these failures fit any stream route.
+        let failures = &mut self.failures_for_connections;
+        failures.explain(batches, Source::Log, inputs.failures.as_ref());
+        failures.expire(connections.buffering.max_delay_ms(), now);
+        connections
+    }
+
+    pub(super) fn add_connections(&self, connections: Connections, sample: &mut TrafficSample) {
+        let lines = connections.lines;
+        sample.is_counted |= lines.responses > 0;
+        sample.counts.requests += lines.responses;
+        sample.counts += self.sum_statuses(&lines.batches);
+        // `add_answers` moves all earlier answers, which can be thousands.
+        if !lines.batches.is_empty() {
+            self.add_answers(lines.batches, sample);
+        }
+    }
+}

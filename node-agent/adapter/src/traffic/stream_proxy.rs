@@ -1,0 +1,97 @@
+//! Counts the connections of Kong's *stream proxy* (TCP, TLS and UDP) by route and status.
+//!
+//! nginx logs a connection when it ends, with a status like that of HTTP. The log has its own
+//! reader, even if it shares a file with the HTTP proxy: the format tells their lines apart.
+
+use kctl_kong::logs::access_log::{Buffering, ChosenLog, NoLog};
+use kctl_kong::logs::log_file::LogFile;
+use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey};
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::BlindSpots;
+
+use super::listeners::StreamListeners;
+use super::log_files::Sharing;
+use super::responses::{AccessLog, Age, Lines};
+use super::sent_probes::SentProbes;
+
+/// A connection of this length may outlast a short watch, or be from before the change.
+const LONG_CONNECTION_MS: u64 = 3_000;
+const LOGGED_AT_END: &str = "nginx logs a connection only when it ends";
+
+#[derive(Debug)]
+pub(super) struct StreamProxy {
+    log: Result<AccessLog, NoLog>,
+    listeners: StreamListeners,
+    /// When the log last showed a long connection.
+    long_connection_at: Option<Timestamp>,
+}
+
+/// The connections that were logged since the previous sample.
+#[derive(Debug, Default)]
+pub(super) struct Connections {
+    pub lines: Lines,
+    pub buffering: Buffering,
+}
+
+impl StreamProxy {
+    /// `open` opens the file of a log's name.
+    pub fn new(
+        listeners: StreamListeners,
+        choice: Result<ChosenLog, NoLog>,
+        open: impl FnOnce(&str) -> LogFile,
+    ) -> Self {
+        Self {
+            log: choice
+                .map(|chosen| AccessLog::new(open(&chosen.name), chosen, Sharing::OtherText)),
+            listeners,
+            long_connection_at: None,
+        }
+    }
+
+    pub fn into_file(self) -> Option<LogFile> {
+        self.log.ok().map(|log| log.file)
+    }
+
+    /// Counts the new lines. `attribute` finds the route for a connection's port.
+    pub fn read(
+        &mut self,
+        age: Age,
+        now: Timestamp,
+        attribute: impl Fn(Option<u16>) -> Option<RouteKey>,
+    ) -> Connections {
+        let Ok(log) = &mut self.log else {
+            return Connections::default();
+        };
+        let buffering = log.chosen.buffering;
+        let is_history = matches!(age, Age::Before(_));
+        let age = if buffering == Buffering::None {
+            age
+        } else {
+            Age::Before(now)
+        };
+        let mut longest_ms = 0_u64;
+        let lines = log.read(age, &mut SentProbes::default(), &mut |connection, _| {
+            longest_ms = longest_ms.max(connection.session_time_ms.unwrap_or_default());
+            attribute(self.listeners.find_port(connection))
+        });
+        if longest_ms >= LONG_CONNECTION_MS && !is_history {
+            self.long_connection_at = Some(now);
+        }
+        Connections { lines, buffering }
+    }
+
+    pub fn add_blind_spots(&self, spots: &mut BlindSpots, now: Timestamp) {
+        let gap = match &self.log {
+            Ok(log) => log.chosen.describe_status_gap(),
+            Err(problem) => Some(problem.to_string()),
+        };
+        let has_long_connections = self
+            .long_connection_at
+            .is_some_and(|at| now.since(at) < ROUTE_WATCH_MS);
+        spots.connection_statuses = match gap {
+            None if has_long_connections => Some(format!("some last long, and {LOGGED_AT_END}")),
+            gap => gap,
+        };
+        spots.open_connections = Some(LOGGED_AT_END.to_owned());
+    }
+}

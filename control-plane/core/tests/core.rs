@@ -53,6 +53,8 @@ mod saga;
 mod steps;
 #[path = "core/traffic.rs"]
 mod traffic;
+#[path = "core/traffic_protocols.rs"]
+mod traffic_protocols;
 #[path = "core/traffic_routes.rs"]
 mod traffic_routes;
 #[path = "core/traffic_views.rs"]

@@ -9,6 +9,7 @@
 
 mod findings;
 mod measurements;
+mod protocols;
 mod routes;
 mod watches;
 
@@ -120,7 +121,7 @@ pub(super) fn describe_group_change(
     let requests = describe_all_requests(total.requests, &clauses);
     let has_readable_log = unreadable_logs.len() < nodes.len();
     clauses.push(match total.lua_errors {
-        0 if total.requests == 0 => "no traffic seen".to_owned(),
+        0 if total.requests == 0 => protocols::describe_silence(nodes).to_owned(),
         // Without a readable error log, a count of 0 does not show that there were no errors.
         0 if !has_readable_log => requests,
         0 => format!("{requests}, {NO_LUA_ERRORS}"),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::{Pool, Protocol, RouteKey, RouteSet};
+use kctl_shared::routes::{Pool, RouteKey, RouteProtocol, RouteSet};
 
 use super::effects::{Attachment, Effect, Effects};
 use super::inventory::Entry;
@@ -39,7 +39,7 @@ struct Membership {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Config {
     workspace: usize,
-    protocol: Protocol,
+    protocol: RouteProtocol,
     effect: Effect,
     place: String,
 }

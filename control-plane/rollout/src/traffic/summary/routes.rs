@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use kctl_core::state::model::ClusterState;
 use kctl_shared::level::Level;
 use kctl_shared::plural::count;
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel, RouteProtocol};
 use kctl_shared::statistics::{Share, Significance};
 
 use super::findings::{Exposure, select_findings};
+use super::protocols::ProtocolGaps;
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
 
@@ -34,6 +35,7 @@ pub(super) struct RouteCoverage<'a> {
     has_findings: bool,
     /// Some finding needs more requests.
     has_suspicion: bool,
+    protocol_gaps: ProtocolGaps<'a>,
     /// The routes that had steady requests before the change, with their names. If one of them has
     /// no answer since, its requests may hang: the access log shows only those that have ended.
     steady_routes: BTreeMap<RouteKey, &'a str>,
@@ -76,6 +78,7 @@ impl<'a> RouteCoverage<'a> {
         self.route_count = self.route_count.max(watched.route_count);
         self.certain_total += watched.total.since(start);
         self.omits_routes |= watched.omits_routes;
+        self.protocol_gaps.add_node(routes, start);
 
         self.may_lack_requests |= routes.report.are_statuses_delayed;
         // A route's silence means something only if the node has answered other requests.
@@ -152,6 +155,19 @@ impl<'a> RouteCoverage<'a> {
             && self.steady_routes.is_empty()
             && !self.has_certain_requests()
             && !self.has_blind_node
+            && !self.protocol_gaps.may_hide_connections()
+    }
+
+    pub fn has_only_stream_routes(&self) -> bool {
+        self.protocol_gaps.stream_route_count == self.route_count
+    }
+
+    fn name_unit(&self) -> &'static str {
+        if self.has_only_stream_routes() {
+            "connection"
+        } else {
+            "request"
+        }
     }
 
     /// "its route", "its 5 routes".
@@ -166,7 +182,7 @@ impl<'a> RouteCoverage<'a> {
     pub fn describe_requests(&self) -> Vec<String> {
         let mut clauses = Vec::new();
         if self.has_certain_requests() {
-            let requests = count(self.certain_total.answers(), "request");
+            let requests = count(self.certain_total.answers(), self.name_unit());
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
             if let Some(outcome) = self.describe_outcome() {
                 clause += &format!(", {outcome}");
@@ -181,6 +197,7 @@ impl<'a> RouteCoverage<'a> {
         }
 
         clauses.extend(self.describe_uncertain_requests());
+        clauses.extend(self.protocol_gaps.describe());
         clauses
     }
 
@@ -194,8 +211,10 @@ impl<'a> RouteCoverage<'a> {
         if requests == 0 {
             return None;
         }
-        let requests = count(requests, "request");
-        let cause = if self.lacks_hosts {
+        let requests = count(requests, self.name_unit());
+        let cause = if self.has_only_stream_routes() {
+            "the log does not tell the stream routes apart"
+        } else if self.lacks_hosts {
             "that depends on hosts, headers or consumers"
         } else {
             "that depends on headers or consumers"
@@ -245,6 +264,9 @@ impl<'a> RouteCoverage<'a> {
         } else if has_new_errors || self.have_errors_risen(before) {
             // There are more errors, but too few for a finding.
             format!("{errors} with 4xx or 5xx, no clear rise")
+        } else if !self.protocol_gaps.is_empty() {
+            // The logged successes may hide failures.
+            return None;
         } else if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()
         } else if since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {

@@ -20,6 +20,7 @@ use super::measurements::{
     UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
     describe_unreadable_logs,
 };
+use super::protocols::describe_silence;
 use super::routes::RouteCoverage;
 use super::{NO_LUA_ERRORS, OLDER_MEMBER, UNCHECKED, describe_all_requests};
 use crate::fleet::Liveness;
@@ -134,8 +135,12 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
         clauses.extend(routes.describe_later_watch(round.state));
     }
 
+    // A probe speaks only HTTP.
+    let can_probe_reach = !routes
+        .as_ref()
+        .is_some_and(RouteCoverage::has_only_stream_routes);
     let has_plugin_run = routes.is_some_and(|routes| routes.has_certain_requests());
-    if !has_plugin_run && could_add_probe(round, &judged_nodes) {
+    if !has_plugin_run && can_probe_reach && could_add_probe(round, &judged_nodes) {
         clauses.push("to check the plugin with a request, use --probe".to_owned());
     }
     clauses
@@ -186,7 +191,7 @@ fn describe_whole_nodes(
         watched.max(judged_nodes.iter().map(JudgedNode::count_requests).sum())
     };
 
-    if let Some(no_traffic) = describe_missing_traffic(round, watches, requests) {
+    if let Some(no_traffic) = describe_missing_traffic(round, watches, judged_nodes, requests) {
         return match errors {
             Some(errors) => format!("{no_traffic}, {errors}"),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
@@ -208,6 +213,7 @@ fn describe_whole_nodes(
 fn describe_missing_traffic(
     round: &PlanningRound<'_>,
     watches: &[&Watch],
+    judged_nodes: &[JudgedNode<'_>],
     requests: u64,
 ) -> Option<&'static str> {
     let steps = &round.operation.steps;
@@ -218,7 +224,7 @@ fn describe_missing_traffic(
     } else if !is_plugin_in_use(round) {
         Some("no traffic seen (the plugin has no configurations)")
     } else if requests == 0 && watches.iter().all(|watch| watch.requests.is_some()) {
-        Some("no traffic seen")
+        Some(describe_silence(judged_nodes))
     } else {
         None
     }

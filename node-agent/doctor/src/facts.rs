@@ -93,6 +93,7 @@ pub struct AccessLog {
     pub settings: BTreeMap<&'static str, String>,
     /// Kong runs under `kctl node-agent run`, so the agent can read its standard output.
     pub is_supervised: bool,
+    pub has_grpc_routes: bool,
 }
 
 /// kong.conf as written.

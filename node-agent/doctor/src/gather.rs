@@ -71,6 +71,9 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     }
     // Read the logs after the requests, because a failing Admin API writes its error there.
     read_logs(&mut facts, location, env, tree.as_ref());
+    if let Some(env) = env {
+        access_log::look_for_grpc_routes(&mut facts, location, env).await;
+    }
 
     facts.database.is_used = uses_database(file.ok(), env);
 

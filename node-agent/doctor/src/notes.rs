@@ -38,7 +38,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
         return None;
     }
     let causes = match &log.chosen {
-        Ok(chosen) => find_blind_spots(chosen),
+        Ok(chosen) => find_blind_spots(chosen, log.has_grpc_routes),
         // A Kong without a proxy has no traffic to check.
         Err(NoLog::NoProxy) => return None,
         Err(cause) => BlindSpots {
@@ -75,7 +75,7 @@ fn has_unloaded_edit(facts: &Facts) -> bool {
     is_caused_by_edit && cure::KEYS.iter().any(|key| differing_keys.contains(*key))
 }
 
-fn find_blind_spots(log: &ChosenLog) -> BlindSpots {
+fn find_blind_spots(log: &ChosenLog, has_grpc_routes: bool) -> BlindSpots {
     let describe_if_missing =
         |is_logged: bool, name: &str| (!is_logged).then(|| format!("the access log has no {name}"));
     BlindSpots {
@@ -83,6 +83,12 @@ fn find_blind_spots(log: &ChosenLog) -> BlindSpots {
         paths: describe_if_missing(log.fields.path, "$request"),
         hosts: describe_if_missing(log.fields.host, "$host"),
         times: describe_if_missing(log.fields.request_time, "$request_time"),
+        grpc_statuses: if has_grpc_routes {
+            log.describe_grpc_gap()
+        } else {
+            None
+        },
+        ..BlindSpots::default()
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod config_cache;
 pub mod declarative_file;
 pub mod declarative_plugins;
+pub mod grpc_routes;
 pub mod ingress;
 pub mod plane_baselines;
 pub mod schemas;

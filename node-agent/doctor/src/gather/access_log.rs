@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::grpc_routes;
 use kctl_kong::logs::access_log::{self, NoLog};
 use kctl_kong::process::supervised;
 
-use super::KongLocation;
-use crate::facts::AccessLog;
+use super::{HTTP_TIMEOUT, KongLocation};
+use crate::facts::{AccessLog, Facts};
 use crate::notes::cure;
 
 pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLog {
@@ -31,5 +32,17 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
         chosen,
         settings: settings.collect(),
         is_supervised,
+        has_grpc_routes: false,
     }
+}
+
+/// Finds out whether the log needs the statuses of gRPC calls.
+pub async fn look_for_grpc_routes(facts: &mut Facts, location: &KongLocation, env: &KongEnv) {
+    let admin = facts.root().and_then(|_| location.admin_api(env));
+    let Some(log) = &mut facts.access_log else {
+        return;
+    };
+    let search = grpc_routes::exist(admin.as_ref(), &facts.prefix, env);
+    let answer = tokio::time::timeout(HTTP_TIMEOUT, search).await;
+    log.has_grpc_routes = matches!(answer, Ok(Some(true)));
 }

@@ -35,6 +35,8 @@ const COMBINED: &str = concat!(
 const REQUEST_ID: &str = r#" kong_request_id: "$kong_request_id""#;
 /// The fields that kctl needs, and that both default formats lack.
 const MISSING_FIELDS: &str = r#" $host $request_time "$upstream_status""#;
+/// The status of a gRPC call is a trailer after a message, and otherwise a header.
+const GRPC_FIELDS: &str = r#" "$sent_http_grpc_status" "$sent_trailer_grpc_status""#;
 const LOG_FILE: &str = "logs/kctl_access.log";
 const STANDARD_OUTPUT: &str = "/dev/stdout";
 
@@ -69,7 +71,8 @@ impl<'a> Cure<'a> {
             self.flush_sooner(log)?;
         }
         let has_needed_fields = log.fields.path && log.fields.host && log.fields.request_time;
-        if !has_needed_fields {
+        let lacks_grpc_status = self.present.has_grpc_routes && !log.fields.grpc_status;
+        if !has_needed_fields || lacks_grpc_status {
             self.extend_default_format(log)?;
         }
         Ok(())
@@ -108,12 +111,21 @@ impl<'a> Cure<'a> {
         let value = format!("{} {format} {options}", log.name);
         self.settings.insert(key, value.trim_end().to_owned());
         self.effects
-            .push("each line of the log keeps its fields, and gets three more at its end".into());
+            .push("each line of the log keeps its fields, and gets more at its end".into());
         Ok(())
     }
 
     /// Adds a second log with all fields.
     pub fn add_log(&mut self) {
+        // An earlier cure has added this log, before Kong had gRPC routes.
+        if let Ok(log) = &self.present.chosen
+            && log.name == LOG_FILE
+            && let Some((key, _)) = self.find_setting(log)
+        {
+            let value = format!("{LOG_FILE} {}", self.define_format(FORMAT));
+            self.settings.insert(key, value);
+            return;
+        }
         // Nothing rotates a file in a container.
         let (path, effect) = if self.is_in_container() {
             let effect = "these settings add one line to standard output for each request";
@@ -151,13 +163,19 @@ impl<'a> Cure<'a> {
         self.present.is_supervised
     }
 
-    /// Returns the name of the new format.
+    /// Adds the fields for gRPC if Kong needs them. Returns the name of the new format.
     fn define_format(&mut self, fields: &str) -> String {
         // nginx does not start with two formats of one name.
         let mut name = "kctl".to_owned();
         while KEYS.iter().any(|key| self.value(key).contains(&name)) {
             name += "_new";
         }
+        let grpc_fields = if self.present.has_grpc_routes {
+            GRPC_FIELDS
+        } else {
+            ""
+        };
+        let fields = [fields, grpc_fields].concat();
         // Without single quotes, the value is easy to quote in a shell and in YAML.
         let definition = format!("{name} \"{}\"", fields.replace('"', "\\\""));
         self.add_directive(FORMAT_KEY, "log_format", definition);

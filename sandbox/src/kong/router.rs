@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::kong::db::Data;
 use crate::kong::exchange::Incoming;
 
-/// All routes of a node, the most specific first.
+/// All routes of a node, the oldest first.
 #[derive(Debug, Default)]
 pub struct Router {
     routes: Vec<Route>,
@@ -27,6 +27,13 @@ struct Route {
 enum Pattern {
     Prefix(String),
     Regex(Regex),
+}
+
+/// Ranks patterns: a regular expression beats every prefix.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PathWeight {
+    Prefix { length: usize },
+    Regex { priority: i64 },
 }
 
 /// What a request matched.
@@ -48,11 +55,11 @@ impl Router {
             .map(|route| Route::new(route, data))
             .filter(|route| route.service.is_null() || route.service["enabled"] != false)
             .collect();
-        routes.sort_by_key(Route::precedence);
+        routes.sort_by_key(|route| route.route["created_at"].as_i64());
         Self { routes }
     }
 
-    /// The first route that fits.
+    /// The route that fits best.
     pub fn find(&self, request: &Incoming) -> Option<RouteMatch> {
         let host = request.host();
         let host = host
@@ -61,16 +68,16 @@ impl Router {
             .to_ascii_lowercase();
         let path = request.parts.uri.path();
         let method = request.parts.method.as_str();
-        self.routes.iter().find_map(|route| {
-            if !route.accepts_host(&host) || !route.accepts_method(method) {
-                return None;
-            }
-            let path_prefix = route.match_path(path)?;
-            Some(RouteMatch {
-                route: route.route.clone(),
-                service: route.service.clone(),
-                path_prefix,
-            })
+        let (route, (_, path_prefix)) = self
+            .routes
+            .iter()
+            .filter(|route| route.accepts_host(&host) && route.accepts_method(method))
+            .filter_map(|route| Some((route, route.match_path(path)?)))
+            .min_by_key(|(route, (weight, _))| Reverse(route.precedence(*weight)))?;
+        Some(RouteMatch {
+            route: route.route.clone(),
+            service: route.service.clone(),
+            path_prefix,
         })
     }
 }
@@ -91,14 +98,16 @@ impl Route {
         }
     }
 
-    /// The sort key: more criteria come first, then longer paths, then the older route.
-    fn precedence(&self) -> impl Ord + use<> {
+    /// The order of Kong's default router: plain hosts win, then a regular expression, then more
+    /// criteria, and then `regex_priority` or the longer prefix.
+    fn precedence(&self, path: PathWeight) -> impl Ord + use<> {
         let criteria = usize::from(!self.hosts.is_empty())
             + usize::from(!self.paths.is_empty())
             + usize::from(!self.methods.is_empty());
-        let longest_path = self.paths.iter().map(Pattern::weight).max().unwrap_or(0);
-        let created_at = self.route["created_at"].as_i64().unwrap_or_default();
-        (Reverse(criteria), Reverse(longest_path), created_at)
+        let has_plain_hosts =
+            self.route["hosts"].is_array() && !self.hosts.iter().any(|host| host.contains('*'));
+        let is_regex = matches!(path, PathWeight::Regex { .. });
+        (has_plain_hosts, is_regex, criteria, path)
     }
 
     fn accepts_host(&self, host: &str) -> bool {
@@ -109,15 +118,15 @@ impl Route {
         self.methods.is_empty() || self.methods.iter().any(|allowed| allowed == method)
     }
 
-    /// The longest start of `path` that the route matches. A route without paths matches any.
-    fn match_path(&self, path: &str) -> Option<String> {
+    /// The best pattern's weight, and the start of `path` that it matches. No paths match any.
+    fn match_path(&self, path: &str) -> Option<(PathWeight, String)> {
         if self.paths.is_empty() {
-            return Some(String::new());
+            return Some((PathWeight::Prefix { length: 0 }, String::new()));
         }
         self.paths
             .iter()
-            .filter_map(|pattern| pattern.match_start(path))
-            .max_by_key(String::len)
+            .filter_map(|pattern| Some((pattern.weight(&self.route), pattern.match_start(path)?)))
+            .max()
     }
 }
 
@@ -130,11 +139,14 @@ impl Pattern {
         }
     }
 
-    /// Ranks patterns: a regular expression beats every prefix.
-    fn weight(&self) -> usize {
+    fn weight(&self, route: &Value) -> PathWeight {
         match self {
-            Self::Prefix(prefix) => prefix.len(),
-            Self::Regex(_) => usize::MAX,
+            Self::Prefix(prefix) => PathWeight::Prefix {
+                length: prefix.len(),
+            },
+            Self::Regex(_) => PathWeight::Regex {
+                priority: route["regex_priority"].as_i64().unwrap_or_default(),
+            },
         }
     }
 

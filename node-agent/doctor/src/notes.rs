@@ -18,6 +18,9 @@ use crate::facts::{AccessLog, ConfSource, Facts};
 use crate::origin::{self, Origin};
 use cure::Cure;
 
+const NO_REQUEST_LINE: &str =
+    "kctl does not see the methods of failed requests (the access log has no $request)";
+
 /// Advice about a Kong that works. The fields are like those of a [`crate::Finding`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Note {
@@ -48,7 +51,15 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
     };
     let spots = blind_spots::list(&causes);
     // The list begins with the gravest blind spot, and is empty for a complete log.
-    let &(gravest, _) = spots.first()?;
+    let lacks_request_line = log
+        .chosen
+        .as_ref()
+        .is_ok_and(|log| !log.fields.request_line);
+    let (gravest, message) = match spots.first() {
+        Some(&(gravest, _)) => (gravest, blind_spots::describe(spots)),
+        None if lacks_request_line => (blind_spots::Unseen::Paths, NO_REQUEST_LINE.to_owned()),
+        None => return None,
+    };
 
     let cure = choose_cure(log);
     let keys: Vec<_> = cure.settings.keys().copied().collect();
@@ -59,7 +70,7 @@ pub fn check_access_log(facts: &Facts) -> Option<Note> {
     Some(Note {
         code: gravest.code(),
         nodes: Vec::new(),
-        message: blind_spots::describe(spots),
+        message,
         fix: advise(facts, &keys),
         settings: settings.collect(),
         details: cure.effects,

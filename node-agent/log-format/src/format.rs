@@ -28,6 +28,8 @@ const ERROR_PAGE: &[u8] = b"/kong_error_handler";
 pub struct Fields {
     pub path: bool,
     pub method: bool,
+    /// Method and path come from `$request`, which neither plugins nor error pages change.
+    pub request_line: bool,
     pub host: bool,
     pub request_time: bool,
     pub upstream_status: bool,
@@ -126,6 +128,7 @@ impl Format {
             fields: Fields {
                 path: has(Slot::Target),
                 method: has(Slot::Method) || target_source == TargetSource::RequestLine,
+                request_line: target_source == TargetSource::RequestLine,
                 host: has(Slot::Host),
                 request_time: has(Slot::RequestTime),
                 upstream_status: has(Slot::UpstreamStatus),

@@ -70,7 +70,8 @@ impl<'a> Cure<'a> {
         if log.buffering.is_too_slow() {
             self.flush_sooner(log)?;
         }
-        let has_needed_fields = log.fields.path && log.fields.host && log.fields.request_time;
+        let has_needed_fields =
+            log.fields.request_line && log.fields.host && log.fields.request_time;
         let lacks_grpc_status = self.present.has_grpc_routes && !log.fields.grpc_status;
         if !has_needed_fields || lacks_grpc_status {
             self.extend_default_format(log)?;

@@ -151,6 +151,7 @@ impl ChosenLog {
             has_path: fields.path,
             has_original_path: self.format.has_original_path(),
             major_fields: count(&[fields.host, fields.request_time, fields.grpc_status]),
+            has_request_line: fields.request_line,
             promptness: Reverse(self.buffering),
             minor_fields: count(&[
                 fields.method,
@@ -173,6 +174,7 @@ struct Usefulness {
     has_path: bool,
     has_original_path: bool,
     major_fields: usize,
+    has_request_line: bool,
     promptness: Reverse<Buffering>,
     minor_fields: usize,
 }

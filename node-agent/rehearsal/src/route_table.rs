@@ -12,7 +12,7 @@
 //!
 //! 1. The index finds the groups that may match its path.
 //! 2. Each group names its *candidates*: the routes or cohorts that may match the request.
-//! 3. A candidate is dropped if another beats it under each of Kong's routers. The remaining
+//! 3. A candidate is dropped if another surely beats it in this Kong's router. The remaining
 //!    *winners* give the key.
 
 mod candidate;
@@ -27,6 +27,8 @@ mod pools;
 mod protocols;
 mod rank;
 mod request;
+mod rewrites;
+mod router;
 mod rule;
 mod selection;
 
@@ -43,7 +45,9 @@ use request::{Request, extract_host, extract_path};
 use rule::Methods;
 
 pub use effects::PluginScopes;
-pub use inventory::{Inventory, Router};
+pub use inventory::Inventory;
+pub use request::{LoggedRequest, MethodSource};
+pub use router::{Calculation, Router};
 pub use selection::Selection;
 
 /// Most candidates for one request, because each is compared with all others.
@@ -61,6 +65,7 @@ pub struct RouteTable {
     has_grpc_routes: bool,
     index: PathIndex,
     matches_by_host: bool,
+    router: Router,
 
     combinations: Combinations,
     /// For each group, whether it is *crowded*: a request that it may match went uncounted, because
@@ -77,6 +82,8 @@ pub struct Attribution {
     pub key: RouteKey,
     /// The request may also have matched no route at all.
     pub is_tentative: bool,
+    /// No route fits the logged host or method. A plugin has set it, or the table is out of date.
+    pub is_guess: bool,
 }
 
 /// Why a request has no key. It then counts only in the totals of the node.
@@ -89,6 +96,7 @@ pub enum Miss {
 impl RouteTable {
     pub fn new(inventory: Inventory) -> Self {
         let has_grpc_routes = inventory.has_grpc_routes();
+        let router = inventory.router;
         let routes = inventory.into_routes();
         let (groups, mut cohorts) = grouping::build_groups(&routes);
         let stream_keys = StreamKeys::build(&routes, &mut cohorts);
@@ -99,7 +107,8 @@ impl RouteTable {
         by_label.sort_by_key(|position| routes[*position].identity.label());
         Self {
             index,
-            matches_by_host: groups.iter().any(Group::has_hosts),
+            matches_by_host: groups.iter().any(Group::matches_by_host),
+            router,
             routes,
             by_label,
             groups,
@@ -125,26 +134,33 @@ impl RouteTable {
         }
     }
 
-    /// Finds the route of a request. `host` may have a port, and `target` a query.
+    /// Finds the route of a request.
     ///
     /// # Errors
     /// If no route may match, or too many.
-    pub fn attribute(
-        &mut self,
-        method: Option<&[u8]>,
-        host: Option<&[u8]>,
-        target: &[u8],
-    ) -> Result<Attribution, Miss> {
-        let path = extract_path(target).ok_or(Miss::NoRoute)?;
+    pub fn attribute(&mut self, logged: &LoggedRequest) -> Result<Attribution, Miss> {
+        let path = extract_path(logged.target).ok_or(Miss::NoRoute)?;
         // Skip parsing the host if no route tests it.
-        let host = host.filter(|_| self.matches_by_host).and_then(extract_host);
+        let authority = if self.matches_by_host {
+            logged.host
+        } else {
+            None
+        };
+        let host = authority.and_then(extract_host);
+        let method = logged.find_method();
         let request = Request {
             methods: Methods::of_request(method),
+            may_have_new_method: method.is_some() && logged.method_source == MethodSource::Variable,
             host: host.as_deref(),
+            has_capitals: authority.is_some_and(|text| text.iter().any(u8::is_ascii_uppercase)),
             path: &path,
         };
 
         self.collect_candidates(&request);
+        let is_guess = self.candidates.is_empty() && logged.has_route();
+        if is_guess {
+            self.collect_candidates(&request.keep_only_original_values());
+        }
         if self.candidates.is_empty() {
             return Err(Miss::NoRoute);
         }
@@ -155,6 +171,7 @@ impl RouteTable {
         Ok(Attribution {
             key,
             is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
+            is_guess,
         })
     }
 
@@ -184,7 +201,11 @@ impl RouteTable {
     fn collect_winners(&mut self) {
         self.winners.clear();
         for candidate in &self.candidates {
-            if !self.candidates.iter().any(|other| other.beats(candidate)) {
+            if !self
+                .candidates
+                .iter()
+                .any(|other| other.beats(candidate, self.router))
+            {
                 self.winners.push(candidate.cohort.key);
             }
         }

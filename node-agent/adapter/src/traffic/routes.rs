@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_agent_core::gateway::RouteSets;
 use kctl_kong::entities::config_cache;
-use kctl_rehearsal::route_table::{Miss, PluginScopes, RouteTable, Selection};
+use kctl_rehearsal::route_table::{LoggedRequest, Miss, PluginScopes, RouteTable, Selection};
 use kctl_shared::routes::{RouteKey, RouteSelector, RouteWatches};
 use schedule::{Need, Outcome, Schedule};
 
@@ -61,23 +61,18 @@ struct Lookup {
 }
 
 impl Routes {
-    /// Finds the route of a request. `host` may have a port, and `target` a query.
-    pub fn attribute(
-        &mut self,
-        method: Option<&[u8]>,
-        host: Option<&[u8]>,
-        target: &[u8],
-        status: Option<u16>,
-    ) -> Option<RouteKey> {
-        let matched_route = self.table.attribute(method, host, target);
+    /// Finds the route of a request.
+    pub fn attribute(&mut self, request: &LoggedRequest<'_>) -> Option<RouteKey> {
+        let matched_route = self.table.attribute(request);
         self.raise_need(match matched_route {
             Err(Miss::NoRoute) => Need::UnknownRoute,
+            Ok(found) if found.is_guess => Need::UnknownRoute,
             Ok(_) | Err(Miss::TooManyRoutes) => Need::Traffic,
         });
         let matched_route = matched_route.ok()?;
         // A match is tentative if the route has conditions that the log does not show. A 404 may
         // then mean that Kong found no route.
-        let may_have_no_route = matched_route.is_tentative && status == Some(NOT_FOUND);
+        let may_have_no_route = matched_route.is_tentative && request.status == Some(NOT_FOUND);
         let is_any_change_watched = !self.lookups.is_empty();
         if may_have_no_route && is_any_change_watched {
             self.keys_with_unclear_404.insert(matched_route.key);

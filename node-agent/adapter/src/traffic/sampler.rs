@@ -19,6 +19,7 @@ use kctl_kong::logs::{entry, error_log};
 use kctl_kong::process::{self, ProcessId, plugin_servers};
 use kctl_kong::servers::Server;
 use kctl_log_format::{Fields, Response, split_request_line};
+use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
 use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
@@ -197,8 +198,9 @@ impl Sampler {
         let Some(log) = &mut self.access_log else {
             return Lines::default();
         };
+        let fields = log.chosen.fields;
         log.read(age, &mut self.probes, &mut |response, admin_segment| {
-            find_route_of_response(response, admin_segment, routes)
+            find_route_of_response(response, fields, admin_segment, routes)
         })
     }
 
@@ -303,6 +305,7 @@ impl Sampler {
 /// route's path has that segment too, so a catch-all route like `/` does not get it.
 fn find_route_of_response(
     response: &Response<'_>,
+    fields: Fields,
     admin_segment: Option<&str>,
     routes: &mut Routes,
 ) -> Option<RouteKey> {
@@ -312,8 +315,17 @@ fn find_route_of_response(
     {
         return None;
     }
-    let status = Some(response.status);
-    routes.attribute(response.method, response.host, target, status)
+    routes.attribute(&LoggedRequest {
+        method: response.method,
+        method_source: if fields.request_line {
+            MethodSource::RequestLine
+        } else {
+            MethodSource::Variable
+        },
+        host: response.host,
+        target,
+        status: Some(response.status),
+    })
 }
 
 /// The route of the request in an entry of the error log. It uses only the `fields` that the access
@@ -325,18 +337,28 @@ fn find_route_of_entry(
 ) -> Option<RouteKey> {
     let (request, host) = upstreams::parse_context(entry.context)?;
     let (method, target) = split_request_line(request.as_bytes())?;
-    let host = host.map(str::as_bytes);
-    let unknown_status = None;
-    match fields {
-        Some(fields) if fields.path => routes.attribute(
-            fields.method.then_some(method),
-            if fields.host { host } else { None },
-            target,
-            unknown_status,
-        ),
-        // An access log without paths gives no routes to agree with.
-        _ => routes.attribute(Some(method), host, target, unknown_status),
+    let mut request = LoggedRequest {
+        method: Some(method),
+        method_source: MethodSource::RequestLine,
+        host: host.map(str::as_bytes),
+        target,
+        // The entry has no status. This is the usual answer after an upstream's failure.
+        status: Some(502),
+    };
+    // An access log without paths gives no routes to agree with.
+    if let Some(fields) = fields
+        && fields.path
+    {
+        // The error page hides every other method from `$request_method`.
+        let shows_method = fields.request_line || (fields.method && method == b"HEAD");
+        if !shows_method {
+            request.method = None;
+        }
+        if !fields.host {
+            request.host = None;
+        }
     }
+    routes.attribute(&request)
 }
 
 /// Whether the agent can read what nginx writes to the log at `path`. After a rotation, nginx may

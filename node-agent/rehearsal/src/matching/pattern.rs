@@ -45,6 +45,14 @@ impl Pattern {
         &self.text
     }
 
+    /// Turns `^/a|/b` into a pattern in which `/b` must be at the start too.
+    pub fn anchor_alternatives(&mut self) {
+        let is_loose = |tree: Hir| !tree.properties().look_set_prefix().contains(Look::Start);
+        if self.text.contains('|') && self.parse().is_some_and(is_loose) {
+            *self = Self::new(format!("^(?:{})", self.text));
+        }
+    }
+
     /// Whether `value` matches; `None` if only Kong can tell.
     pub fn matches(&self, value: &str) -> Option<bool> {
         // The fast path: a compiled pattern needs no test of its prefix.

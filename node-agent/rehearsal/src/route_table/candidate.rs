@@ -3,6 +3,7 @@
 use kctl_shared::routes::RouteKey;
 
 use super::rank::Rank;
+use super::router::Router;
 use crate::matching::condition::Match;
 
 /// One route, or several that a log cannot tell apart.
@@ -21,6 +22,10 @@ pub struct Candidate {
     pub rank: Rank,
     /// The result of the tests that the log can answer.
     pub visible_match: Match,
+    /// The hash of the test that the logged host has passed.
+    pub host_id: Option<u64>,
+    /// It matches if a plugin has replaced the client's host or method.
+    pub is_rewritten: bool,
 }
 
 impl Candidate {
@@ -29,9 +34,13 @@ impl Candidate {
     }
 
     /// Whether it matches whenever `rival` does, and then wins.
-    pub fn beats(&self, rival: &Self) -> bool {
-        let hidden_tests = self.cohort.hidden_tests;
-        let demands_no_more = hidden_tests.is_none() || hidden_tests == rival.cohort.hidden_tests;
-        self.visible_match == Match::Yes && demands_no_more && self.rank.surely_exceeds(&rival.rank)
+    pub fn beats(&self, rival: &Self, router: Router) -> bool {
+        let has_same_hidden_tests = self.cohort.hidden_tests == rival.cohort.hidden_tests;
+        // If the rival has rewritten the request, a match of the logged values proves nothing.
+        let matches_by_log = self.cohort.hidden_tests.is_none() && !rival.is_rewritten;
+        let has_same_host = has_same_hidden_tests && self.host_id == rival.host_id;
+        self.visible_match == Match::Yes
+            && (matches_by_log || has_same_hidden_tests)
+            && self.rank.surely_exceeds(&rival.rank, router, has_same_host)
     }
 }

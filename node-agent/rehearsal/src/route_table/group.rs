@@ -8,10 +8,12 @@ use kctl_shared::routes::RouteKey;
 use rustc_hash::FxHashMap;
 
 use super::candidate::{Candidate, Cohort};
+use super::inventory::RankedRule;
 use super::keys::describe;
 use super::rank::Rank;
 use super::request::Request;
-use super::rule::{Methods, Rule};
+use super::rewrites::Rewritten;
+use super::rule::Methods;
 use crate::matching::condition::{Match, Test};
 
 /// With thousands of routes, most of a request's time goes to misses of the CPU's cache. So a group
@@ -21,6 +23,7 @@ use crate::matching::condition::{Match, Test};
 pub struct Group {
     methods: Methods,
     rank: Rank,
+    rewritten: Rewritten,
     all_routes: Cohort,
     /// Its only test of the URL is a prefix of the path. The index of paths has checked that
     /// already, so `url_tests` need not be read.
@@ -38,12 +41,14 @@ struct UrlTests {
 }
 
 impl Group {
-    /// `rule` has the methods and the tests of the path that all routes of the group share.
-    pub fn new(id: u64, rule: &Rule, rank: Rank, all_routes: Cohort, hosts: Hosts) -> Self {
+    /// `ranked` has the methods and the tests of the path that all routes of the group share.
+    pub(super) fn new(id: u64, ranked: &RankedRule, all_routes: Cohort, hosts: Hosts) -> Self {
+        let rule = &ranked.rule;
         let has_one_prefix = matches!(rule.path[..], [Test::Prefix(_)]);
         Self {
             methods: rule.methods,
-            rank,
+            rank: ranked.rank,
+            rewritten: ranked.rewritten,
             all_routes,
             tests_only_prefix: has_one_prefix && rule.excluded_paths.is_empty() && hosts.is_empty(),
             url_tests: Box::new(UrlTests {
@@ -71,7 +76,12 @@ impl Group {
             .any(|test| test.evaluate(path) != Match::No && describe(test).contains(segment))
     }
 
-    pub fn has_hosts(&self) -> bool {
+    /// Whether Kong tests the host for its routes.
+    pub fn matches_by_host(&self) -> bool {
+        self.has_hosts() && !self.rewritten.host
+    }
+
+    fn has_hosts(&self) -> bool {
         // This shortcut spares most groups a read of `url_tests`.
         if self.tests_only_prefix {
             return false;
@@ -81,21 +91,35 @@ impl Group {
 
     /// Adds the cohorts that may match `request`. The index must have found the group for its path.
     pub fn add_candidates(&self, request: &Request, candidates: &mut Vec<Candidate>) {
+        // Where the log does not show a plugin's value, the route's original rules match.
+        if (self.rewritten.host && request.host.is_none())
+            || (self.rewritten.method && !request.may_have_new_method)
+        {
+            return;
+        }
         let method_and_path = self.evaluate_method_and_path(request);
         if method_and_path == Match::No {
             return;
         }
-        let mut add = |cohort, host_match| {
+        let mut add = |cohort, host_id, host_match| {
             candidates.push(Candidate {
                 cohort,
                 rank: self.rank,
                 visible_match: method_and_path.and(host_match),
+                host_id,
+                is_rewritten: self.rewritten.is_any(),
             });
         };
         match request.host {
-            Some(host) if self.has_hosts() => self.url_tests.hosts.visit_matching(host, add),
+            Some(host) if self.has_hosts() => {
+                let visit =
+                    |found: &HostCohort, result| add(found.cohort, Some(found.host_id), result);
+                self.url_tests
+                    .hosts
+                    .visit_matching(host, request.has_capitals, visit);
+            }
             // The log or the routes name no host, so the host rules out no route.
-            _ => add(self.all_routes, Match::Yes),
+            _ => add(self.all_routes, None, Match::Yes),
         }
     }
 
@@ -114,19 +138,26 @@ impl Group {
     }
 }
 
+#[derive(Debug)]
+struct HostCohort {
+    host_id: u64,
+    cohort: Cohort,
+}
+
 /// The cohort for each host of a group.
 #[derive(Debug, Default)]
 pub struct Hosts {
     /// By [`host_name`].
-    named: FxHashMap<String, Cohort>,
+    named: FxHashMap<String, HostCohort>,
     /// Whether `named` has a name such as `.example.com`.
     has_wildcards: bool,
     /// Hosts such as `example.*`, which have to be tested one by one.
-    others: Vec<(Test, Cohort)>,
+    others: Vec<(Test, HostCohort)>,
 }
 
 impl Hosts {
-    pub fn add(&mut self, test: &Test, cohort: Cohort) {
+    pub fn add(&mut self, test: &Test, host_id: u64, cohort: Cohort) {
+        let cohort = HostCohort { host_id, cohort };
         match host_name(test) {
             Some(name) => {
                 self.has_wildcards |= name.starts_with('.');
@@ -140,21 +171,35 @@ impl Hosts {
         self.named.is_empty() && self.others.is_empty()
     }
 
-    fn visit_matching(&self, host: &str, mut visit: impl FnMut(Cohort, Match)) {
+    fn visit_matching(
+        &self,
+        host: &str,
+        has_capitals: bool,
+        mut visit: impl FnMut(&HostCohort, Match),
+    ) {
+        let name_match = if has_capitals {
+            Match::Maybe
+        } else {
+            Match::Yes
+        };
         if let Some(cohort) = self.named.get(host) {
-            visit(*cohort, Match::Yes);
+            visit(cohort, name_match);
         }
         if self.has_wildcards {
             // For `a.example.com`, these are `.example.com` and `.com`.
             let domains = host.match_indices('.').map(|(dot, _)| &host[dot..]);
             for cohort in domains.filter_map(|domain| self.named.get(domain)) {
-                visit(*cohort, Match::Yes);
+                visit(cohort, name_match);
             }
         }
         for (test, cohort) in &self.others {
-            let result = test.evaluate(host);
+            let result = if has_capitals {
+                Match::Maybe
+            } else {
+                test.evaluate(host)
+            };
             if result != Match::No {
-                visit(*cohort, result);
+                visit(cohort, result);
             }
         }
     }

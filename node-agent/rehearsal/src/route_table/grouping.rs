@@ -68,13 +68,13 @@ fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
         if let Some(test) = &same_host[0].ranked.rule.host {
             hosts.add(
                 test,
+                identify_host(test),
                 build_cohort(same_host, Host::Logged, routes_by_cohort),
             );
         }
     }
     let all_routes = build_cohort(members, Host::Unknown, routes_by_cohort);
-    let RankedRule { rule, rank, .. } = members[0].ranked;
-    Group::new(members[0].group_id, rule, *rank, all_routes, hosts)
+    Group::new(members[0].group_id, members[0].ranked, all_routes, hosts)
 }
 
 /// Builds the cohort of `members`. If it has several routes, `routes_by_cohort` records them.
@@ -132,8 +132,18 @@ fn identify_host(test: &Test) -> u64 {
     hash(&host_name(test).unwrap_or_else(|| describe(test)))
 }
 
-fn identify_group(RankedRule { rule, rank, .. }: &RankedRule) -> u64 {
+fn identify_group(ranked: &RankedRule) -> u64 {
+    let RankedRule {
+        rule,
+        rank,
+        rewritten,
+        ..
+    } = ranked;
     let path: Vec<_> = rule.path.iter().map(describe).collect();
     let excluded: Vec<_> = rule.excluded_paths.iter().map(describe).collect();
-    hash(&json!([rule.methods.0, rule.host.is_some(), path, excluded, rank]).to_string())
+    let mut shared = json!([rule.methods.0, rule.host.is_some(), path, excluded, rank]);
+    if rewritten.is_any() {
+        shared = json!([shared, rewritten.host, rewritten.method]);
+    }
+    hash(&shared.to_string())
 }

@@ -15,28 +15,22 @@ use serde_json::{Value, json};
 
 use super::keys::{combine, hash};
 use super::protocols;
-use super::rank::{LIST_MATCHERS, Rank};
+use super::rank::{LIST_MATCHERS, Rank, traditional};
+use super::rewrites::{Rewrites, Rewritten};
+use super::router::Router;
 use super::rule::{self, Rule};
 use crate::entities::store::mark_regex_paths;
 use crate::entities::{Kind, Query, Source, row};
+use crate::matching::condition::Test;
 use crate::matching::route::Route;
-
-/// The differences between Kongs that decide whether a route matches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Router {
-    /// Before Kong 3.0, a regular expression has no `~` in front.
-    Legacy,
-    /// The flavors `traditional` and `traditional_compatible`.
-    Traditional,
-    /// It also matches by a route's protocols.
-    Expressions,
-}
+use crate::matching::url::normalize;
 
 /// The routes of all workspaces, without those of disabled services.
 #[derive(Debug, Default)]
 pub struct Inventory {
     routes: Vec<ParsedRoute>,
     row_count: usize,
+    pub(super) router: Router,
 }
 
 /// What a table keeps of a route.
@@ -74,12 +68,13 @@ pub(super) struct ParsedRoute {
     matchers_hash: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RankedRule {
     pub rule: Rule,
     pub rank: Rank,
     /// The hash of the tests that no log can answer, such as those of headers; `None` without any.
     pub hidden_tests: Option<u64>,
+    pub rewritten: Rewritten,
 }
 
 impl Identity {
@@ -100,18 +95,43 @@ impl Inventory {
     /// # Errors
     /// Those of the source.
     pub async fn read(workspaces: &[impl Source], router: Router) -> Result<Self, Failure> {
-        let mut inventory = Self::default();
+        let mut inventory = Self {
+            router,
+            ..Self::default()
+        };
         for (workspace, source) in workspaces.iter().enumerate() {
-            inventory.add_workspace(source, workspace, router).await?;
+            inventory.add_workspace(source, workspace).await?;
+        }
+        if router.is_traditional() {
+            traditional::mark_promoted_paths(&mut inventory.routes);
+        }
+        // Otherwise no rewrite can mislead, which spares the reading of all plugins.
+        if inventory.tests_host_or_method() {
+            for (workspace, source) in workspaces.iter().enumerate() {
+                inventory.add_rewrites(&Rewrites::read(source).await?, workspace);
+            }
         }
         Ok(inventory)
+    }
+
+    fn tests_host_or_method(&self) -> bool {
+        let mut rules = self.routes.iter().flat_map(|route| &route.rules);
+        rules.any(|ranked| ranked.rule.tests_host_or_method())
+    }
+
+    fn add_rewrites(&mut self, rewrites: &Rewrites, workspace: usize) {
+        self.row_count += rewrites.row_count;
+        for route in &mut self.routes {
+            if route.entry.workspace == workspace {
+                rewrites.add_rules(route);
+            }
+        }
     }
 
     async fn add_workspace(
         &mut self,
         source: &dyn Source,
         workspace: usize,
-        router: Router,
     ) -> Result<(), Failure> {
         let services = read_services(source).await?;
         self.row_count += services.len();
@@ -122,7 +142,7 @@ impl Inventory {
             if service.is_none_or(|service| service.is_enabled) {
                 let service = service.map(|service| service.identity.clone());
                 self.routes
-                    .push(parse_route(row, service, workspace, router));
+                    .push(parse_route(row, service, workspace, self.router));
             }
             ControlFlow::Continue(())
         };
@@ -213,14 +233,28 @@ fn parse_route(
 fn list_rules(route: &Route, router: Router) -> Vec<RankedRule> {
     let mut rules: Vec<_> = rule::expand(&route.condition())
         .into_iter()
+        .map(|rule| adapt_paths(rule, router))
         .map(|rule| RankedRule {
-            rank: Rank::of(route, &rule),
+            rewritten: Rewritten::default(),
+            rank: Rank::of(route, &rule, router),
             hidden_tests: hash_hidden_tests(&route.row, &rule, router),
             rule,
         })
         .collect();
     rules.shrink_to_fit();
     rules
+}
+
+/// Reads the paths of `rule` in the way of `router`.
+fn adapt_paths(mut rule: Rule, router: Router) -> Rule {
+    for test in &mut rule.path {
+        match test {
+            Test::Regex(pattern) if router.is_traditional() => pattern.anchor_alternatives(),
+            Test::Prefix(text) if router == Router::Legacy => *text = normalize(text).into_owned(),
+            _ => {}
+        }
+    }
+    rule
 }
 
 /// Hashes what a request needs for `rule` and a log does not show. Routes that differ only in their
@@ -234,7 +268,9 @@ fn hash_hidden_tests(route: &Value, rule: &Rule, router: Router) -> Option<u64> 
         all_but_paths.retain(|field| *field != "paths");
         hashes.push(hash_matchers(route, &all_but_paths));
     }
-    if router == Router::Expressions && !matches_both_schemes(route) {
+    let tests_protocol =
+        matches!(router, Router::Expressions(_)) || row::has_protocol(route, &["ws", "wss"]);
+    if tests_protocol && !matches_both_schemes(route) {
         hashes.push(hash(&route["protocols"].to_string()));
     }
     (!hashes.is_empty()).then(|| combine(&hashes))

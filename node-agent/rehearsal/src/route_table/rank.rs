@@ -1,11 +1,16 @@
-//! Tells which of two matching routes Kong prefers, where all of its routers agree.
+//! Tells which of two matching routes Kong prefers.
 //!
 //! A route has either an expression with a priority, or *matchers*: fields such as `hosts` and
-//! `paths`. Expressions come first. Among the other routes, the one with more kinds of matchers
-//! wins, then the one without wildcard hosts, then the one with the better path.
+//! `paths`. The order depends on the router, and differs from Kong's documentation.
+
+mod priority;
+pub(super) mod traditional;
+
+use std::ops::Not;
 
 use serde::Serialize;
 
+use super::router::{Calculation, Router};
 use super::rule::Rule;
 use crate::entities::row;
 use crate::matching::condition::Test;
@@ -21,6 +26,11 @@ pub const LIST_MATCHERS: [&str; 6] = [
     "sources",
     "destinations",
 ];
+// Their bits in `Matchers::lists`.
+const METHODS_BIT: u8 = 1 << 5;
+const HOSTS_BIT: u8 = 1 << 4;
+const PATHS_BIT: u8 = 1 << 3;
+const SNIS_BIT: u8 = 1 << 2;
 
 /// Its JSON is hashed into keys that all nodes must agree on, so the names in it have to stay.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -39,6 +49,14 @@ pub struct Matchers {
     /// A host names a port.
     has_port: bool,
     path: PathRank,
+    /// It has `hosts: []`, which Kong ranks like a plain host.
+    #[serde(skip_serializing_if = "Not::not")]
+    has_empty_hosts: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    has_wildcard_with_port: bool,
+    /// See [`traditional::mark_promoted_paths`].
+    #[serde(skip)]
+    has_promoted_path: bool,
 }
 
 /// Kong ranks each path of a route by itself. Greater ones win.
@@ -50,7 +68,7 @@ enum PathRank {
 
 impl Rank {
     /// The rank of `route` when it matches by the path of `rule`.
-    pub fn of(route: &Route, rule: &Rule) -> Self {
+    pub fn of(route: &Route, rule: &Rule, router: Router) -> Self {
         if let Some(priority) = route.priority() {
             return Self::Expression { priority };
         }
@@ -60,54 +78,66 @@ impl Rank {
             let has_items = !route.row[field][0].is_null();
             lists = (lists << 1) | u8::from(has_items);
         }
-        let path = match rule.path.first() {
-            Some(Test::Regex(_)) => PathRank::Regex {
-                priority: route.row["regex_priority"].as_i64().unwrap_or_default(),
-            },
-            Some(Test::Prefix(text)) => PathRank::Prefix { length: text.len() },
-            _ => PathRank::Prefix { length: 0 },
-        };
+        let has_port = |host: &&str| split_port(host).1.is_some();
         Self::Matchers(Matchers {
             lists,
             header_count: route.header_count().try_into().unwrap_or(u16::MAX),
             has_plain_hosts: !hosts.iter().any(|host| host.contains('*')),
-            has_port: hosts.iter().any(|host| split_port(host).1.is_some()),
-            path,
+            has_port: hosts.iter().any(has_port),
+            path: PathRank::of(route, rule, router),
+            has_empty_hosts: hosts.is_empty() && !route.row["hosts"].is_null(),
+            has_wildcard_with_port: hosts
+                .iter()
+                .any(|host| host.contains('*') && has_port(host)),
+            has_promoted_path: false,
         })
     }
 
-    /// Whether every router prefers it. Where they disagree, neither rank exceeds the other.
-    pub fn surely_exceeds(&self, rival: &Self) -> bool {
-        match (self, rival) {
-            (Self::Expression { priority }, Self::Expression { priority: other }) => {
-                priority > other
+    /// Whether `router` prefers it if both match. In doubt, neither rank exceeds the other.
+    /// With `has_same_host`, both routes match by the same item of `hosts`, or have none.
+    pub fn surely_exceeds(&self, rival: &Self, router: Router, has_same_host: bool) -> bool {
+        match (router.calculation(), self, rival) {
+            (Some(calculation), ..) => priority::surely_exceeds(self, rival, calculation),
+            (None, Self::Matchers(matchers), Self::Matchers(other)) => {
+                traditional::surely_exceeds(matchers, other, has_same_host)
             }
-            (Self::Expression { .. }, Self::Matchers(_)) => true,
-            (Self::Matchers(_), Self::Expression { .. }) => false,
-            (Self::Matchers(matchers), Self::Matchers(other)) => matchers.surely_exceed(other),
+            (None, ..) => false,
+        }
+    }
+}
+
+impl PathRank {
+    fn of(route: &Route, rule: &Rule, router: Router) -> Self {
+        let regex = Self::Regex {
+            priority: route.row["regex_priority"].as_i64().unwrap_or_default(),
+        };
+        if router.calculation() == Some(Calculation::ByRoute) {
+            if route.has_regex_path() {
+                return regex;
+            }
+            let lengths = row::texts(&route.row["paths"]).into_iter().map(str::len);
+            return Self::Prefix {
+                length: lengths.max().unwrap_or_default(),
+            };
+        }
+        match rule.path.first() {
+            Some(Test::Regex(_)) => regex,
+            Some(Test::Prefix(text)) => Self::Prefix { length: text.len() },
+            _ => Self::Prefix { length: 0 },
         }
     }
 }
 
 impl Matchers {
+    fn has(&self, list_bit: u8) -> bool {
+        self.lists & list_bit != 0
+    }
+
     fn count_kinds(&self) -> u32 {
         self.lists.count_ones() + u32::from(self.header_count > 0)
     }
 
-    fn surely_exceed(&self, rival: &Self) -> bool {
-        let test_same_fields = self.lists == rival.lists
-            && self.header_count == rival.header_count
-            && self.has_port == rival.has_port;
-        // For routes with different matchers, the routers agree only that more kinds win.
-        if !test_same_fields {
-            return self.count_kinds() > rival.count_kinds();
-        }
-        if self.has_plain_hosts == rival.has_plain_hosts {
-            return self.path > rival.path;
-        }
-        // Only one has a wildcard host. That usually loses, but the traditional router may prefer
-        // it if it has a port or a better path.
-        let wildcard_may_win = rival.has_port || rival.path > self.path;
-        self.has_plain_hosts && !wildcard_may_win
+    fn counts_as_plain_host(&self) -> bool {
+        self.has_empty_hosts || (self.has(HOSTS_BIT) && self.has_plain_hosts)
     }
 }

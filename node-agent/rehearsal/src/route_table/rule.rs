@@ -100,6 +100,17 @@ impl Rule {
             (Field::Method, Case::Original, Test::Equals(method)) => {
                 rule.methods = Methods::named(method.as_bytes());
             }
+            // `$host` is in lower case, so it cannot answer a test with capitals.
+            (Field::Host, _, Test::Equals(text)) if has_capitals(text) => {
+                rule.host = Some(Test::Equals(text.to_ascii_lowercase()));
+                rule.has_hidden_tests = true;
+            }
+            (Field::Host, _, Test::Prefix(text) | Test::Suffix(text) | Test::Contains(text))
+                if has_capitals(text) =>
+            {
+                rule.host = Some(Test::Contains(text.to_ascii_lowercase()));
+                rule.has_hidden_tests = true;
+            }
             (Field::Host, ..) => rule.host = Some(test.clone()),
             (Field::Path, Case::Original, _) => rule.path = vec![test.clone()],
             _ => rule.has_hidden_tests = true,
@@ -137,9 +148,17 @@ impl Rule {
         }
     }
 
+    pub fn tests_host_or_method(&self) -> bool {
+        self.host.is_some() || self.methods != Methods::ALL
+    }
+
     fn tests_url(&self) -> bool {
         self.host.is_some() || !self.path.is_empty() || !self.excluded_paths.is_empty()
     }
+}
+
+fn has_capitals(text: &str) -> bool {
+    text.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
 /// Each request that meets `condition` matches one of the rules.

@@ -33,9 +33,13 @@ fn build(routes: Value) -> RouteTable {
 /// `request` is a method, a target and optionally a host.
 fn attribute(table: &mut RouteTable, request: &str) -> Option<Attribution> {
     let words: Vec<_> = request.split(' ').map(str::as_bytes).collect();
-    table
-        .attribute(Some(words[0]), words.get(2).copied(), words[1])
-        .ok()
+    let logged = LoggedRequest {
+        method: Some(words[0]),
+        host: words.get(2).copied(),
+        target: words[1],
+        ..LoggedRequest::default()
+    };
+    table.attribute(&logged).ok()
 }
 
 fn find_label(table: &RouteTable, key: RouteKey, route: Option<&str>) -> Option<RouteLabel> {
@@ -167,7 +171,8 @@ fn hosts_decide_where_the_log_has_them() {
             ("GET /api/other", "other or api"),
             ("GET /api/other b.test", "other"),
             ("GET /shop", "shop or shops"),
-            ("GET /shop A.test:8000", "shop"),
+            ("GET /shop a.test:8000", "shop"),
+            ("GET /shop A.test", "shop or shops"),
             ("GET /shop x.y.test", "shops"),
             ("GET /shop test", ""),
         ],
@@ -184,7 +189,7 @@ fn expressions_rank_by_priority() {
         {"name": "plain", "protocols": ["http"], "expression": r#"http.path ~ "/plain$""#},
     ]})]);
     assert_routes(
-        read(&stores, Router::Expressions),
+        read(&stores, Router::Expressions(Calculation::ByPath)),
         &[
             ("GET /a", "low"),
             ("PUT /a", "high"),
@@ -349,8 +354,15 @@ fn too_many_candidates_count_for_no_route() {
     let tenants = (0..100)
         .map(|n| json!({"priority": n, "expression": format!(r#"http.host == "t{n}.test""#)}));
     let routes: Value = tenants.chain([json!({"paths": ["/other"]})]).collect();
-    let mut table = read(&open(&[json!({"routes": routes})]), Router::Expressions);
-    assert_eq!(table.attribute(None, None, b"/"), Err(Miss::TooManyRoutes));
+    let mut table = read(
+        &open(&[json!({"routes": routes})]),
+        Router::Expressions(Calculation::ByPath),
+    );
+    let logged = LoggedRequest {
+        target: b"/",
+        ..LoggedRequest::default()
+    };
+    assert_eq!(table.attribute(&logged), Err(Miss::TooManyRoutes));
     assert_eq!(table.take_crowded_keys().len(), 100);
     assert!(attribute(&mut table, "GET / t7.test").is_some());
     assert!(table.take_crowded_keys().is_empty());

@@ -124,15 +124,14 @@ impl Kong {
             return Ok(Outcome::SameVersion);
         }
 
-        let router = find_router(prepared);
+        let router = Router::of(prepared.dialect.version.major_minor(), |key| {
+            prepared.get(key)
+        });
         let outcome = if let Some(api) = self.admin_api(prepared) {
             self.read_table(&api.open_workspaces().await?, router, watches)
                 .await?
         } else {
-            let mut kinds = vec![Kind::Services, Kind::Routes];
-            if !watches.is_empty() {
-                kinds.push(Kind::Plugins);
-            }
+            let kinds = vec![Kind::Services, Kind::Routes, Kind::Plugins];
             let workspaces = self.read_stored_entities(prepared, kinds).await?;
             self.read_table(&workspaces, router, watches).await?
         };
@@ -186,16 +185,6 @@ impl Kong {
                 Some(Version::Files(installation::stamp([file])))
             }
         }
-    }
-}
-
-fn find_router(prepared: &KongEnv) -> Router {
-    if prepared.dialect.version < KongVersion::new(3, 0, 0) {
-        Router::Legacy
-    } else if prepared.get("router_flavor") == Some("expressions") {
-        Router::Expressions
-    } else {
-        Router::Traditional
     }
 }
 

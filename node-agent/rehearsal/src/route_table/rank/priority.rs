@@ -1,0 +1,71 @@
+//! The order of the flavors `traditional_compatible` and `expressions`: the highest priority wins.
+//! The source is `get_priority` in Kong's `router/transform.lua`.
+
+use super::{Matchers, PathRank, Rank};
+use crate::route_table::router::Calculation;
+
+const EXPRESSION_BITS: u64 = 0xff << 56;
+const PLAIN_HOSTS_BIT: u64 = 1 << 60;
+const REGEX_BIT: u64 = 1 << 51;
+const KINDS_OFFSET: u32 = 61;
+const HEADERS_OFFSET: u32 = 52;
+const REGEX_PRIORITY_OFFSET: u32 = 19;
+const LENGTH_MASK: u64 = (1 << REGEX_PRIORITY_OFFSET) - 1;
+const MAX_HEADERS: u16 = 255;
+
+pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bool {
+    let has_higher_priority = calculate(rank) > calculate(rival);
+    match calculation {
+        Calculation::ByRoute | Calculation::ByPath => has_higher_priority,
+        // Its source is not public, so a route must win in both orders.
+        Calculation::Strict => has_higher_priority && exceeds_as_documented(rank, rival),
+    }
+}
+
+fn calculate(rank: &Rank) -> u64 {
+    let matchers = match rank {
+        Rank::Expression { priority } => return EXPRESSION_BITS | priority,
+        Rank::Matchers(matchers) => matchers,
+    };
+    let kinds = shift_like_kong(matchers.count_kinds().into(), KINDS_OFFSET);
+    let headers = shift_like_kong(
+        matchers.header_count.min(MAX_HEADERS).into(),
+        HEADERS_OFFSET,
+    );
+    let hosts = if matchers.counts_as_plain_host() {
+        PLAIN_HOSTS_BIT
+    } else {
+        0
+    };
+    let path = match matchers.path {
+        PathRank::Prefix { length } => length as u64 & LENGTH_MASK,
+        PathRank::Regex { priority } => {
+            REGEX_BIT | shift_like_kong(priority, REGEX_PRIORITY_OFFSET)
+        }
+    };
+    kinds | headers | hosts | path
+}
+
+/// Kong means to shift in 64 bits, but LuaJIT does it in 32 and extends the sign. So a plain host
+/// and a regular expression outweigh up to three kinds of matchers. Four kinds or a negative
+/// `regex_priority` outweigh even an expression.
+fn shift_like_kong(value: i64, offset: u32) -> u64 {
+    i64::from((value as i32).wrapping_shl(offset)) as u64
+}
+
+fn exceeds_as_documented(rank: &Rank, rival: &Rank) -> bool {
+    let weigh = |route: &Matchers| {
+        (
+            route.count_kinds(),
+            route.counts_as_plain_host(),
+            route.header_count,
+            route.path,
+        )
+    };
+    match (rank, rival) {
+        (Rank::Expression { priority }, Rank::Expression { priority: other }) => priority > other,
+        (Rank::Expression { .. }, Rank::Matchers(_)) => true,
+        (Rank::Matchers(_), Rank::Expression { .. }) => false,
+        (Rank::Matchers(matchers), Rank::Matchers(other)) => weigh(matchers) > weigh(other),
+    }
+}

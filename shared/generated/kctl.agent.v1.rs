@@ -505,6 +505,9 @@ pub struct NodeSpec {
     /// The plugins whose new release may drop any value that it has no field for. Not part of the hash.
     #[prost(string, repeated, tag = "18")]
     pub may_drop_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The tasks of other operations, to work on together with `task`. From feature level 6.
+    #[prost(message, repeated, tag = "19")]
+    pub more_tasks: ::prost::alloc::vec::Vec<EntityTask>,
 }
 /// Once the plugin's enabled release is proven: send the probes, then count requests and errors.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -727,6 +730,9 @@ pub struct NodeStatus {
     pub traffic: ::core::option::Option<TrafficReport>,
     #[prost(message, repeated, tag = "13")]
     pub disks: ::prost::alloc::vec::Vec<DiskSpace>,
+    /// The reports on the spec's `more_tasks`.
+    #[prost(message, repeated, tag = "14")]
+    pub more_tasks: ::prost::alloc::vec::Vec<EntityReport>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskSpace {
@@ -786,6 +792,13 @@ pub struct BlindSpots {
     pub hosts: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "4")]
     pub times: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "10")]
+    pub grpc_statuses: ::core::option::Option<::prost::alloc::string::String>,
+    /// Of the stream proxy.
+    #[prost(string, optional, tag = "11")]
+    pub connection_statuses: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "12")]
+    pub open_connections: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Empty unless a change is in progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -807,6 +820,9 @@ pub struct WatchedRoutes {
     pub unknown: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint32, tag = "3")]
     pub route_count: u32,
+    /// How many of them serve TCP, TLS or UDP.
+    #[prost(uint32, tag = "10")]
+    pub stream_route_count: u32,
     /// The sum over the routes with `is_certain`, listed or not.
     #[prost(message, repeated, tag = "4")]
     pub total: ::prost::alloc::vec::Vec<RouteSpan>,
@@ -818,6 +834,9 @@ pub struct WatchedRoutes {
     /// The answers of an omitted route have clearly changed.
     #[prost(bool, tag = "7")]
     pub omits_changes: bool,
+    /// The sums over routes that share a configuration, or that and their other plugins. Chosen like `listed`.
+    #[prost(message, repeated, tag = "8")]
+    pub pools: ::prost::alloc::vec::Vec<RouteTraffic>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteTraffic {
@@ -834,12 +853,18 @@ pub struct RouteTraffic {
 pub struct RouteLabel {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// "http", "grpc" or "stream". Any other word means "http".
+    #[prost(string, tag = "10")]
+    pub protocol: ::prost::alloc::string::String,
     /// It stands for several routes, which the access log does not tell apart.
     #[prost(bool, tag = "2")]
     pub is_ambiguous: bool,
     /// The change affects each of these requests.
     #[prost(bool, tag = "3")]
     pub is_certain: bool,
+    /// Other routes have the same configuration and plugins.
+    #[prost(bool, tag = "4")]
+    pub is_pooled: bool,
 }
 /// The answers in a stretch of time, by the node's clock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -265,7 +265,8 @@ pub struct NodeView {
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlindSpotView {
-    /// "statuses", "paths", "hosts" or "times". With one of the first two, no other is listed.
+    /// "statuses", "paths", "grpc_statuses", "hosts" or "times". With one of the first two, no other
+    /// is listed.
     #[prost(string, tag = "1")]
     pub unseen: ::prost::alloc::string::String,
     /// Such as "the access log has no $request_time".
@@ -373,6 +374,9 @@ pub struct GroupView {
     /// Newest first.
     #[prost(message, repeated, tag = "19")]
     pub denials: ::prost::alloc::vec::Vec<DenialsView>,
+    /// Limits each wait for traffic. Absent: 30 seconds.
+    #[prost(uint64, optional, tag = "21")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 /// A revision of configurations that has turned steady successes into 4xx, and is neither taken back nor accepted.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1014,6 +1018,9 @@ pub struct RolloutView {
     /// As in RemoveRequest: kctl did not check the control plane for configurations.
     #[prost(bool, tag = "13")]
     pub configs_gone: bool,
+    /// As in RolloutPolicy.
+    #[prost(uint64, optional, tag = "14")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1131,7 +1138,7 @@ pub struct ChangeView {
     /// It is an undo that began while clients were harmed.
     #[prost(bool, tag = "14")]
     pub rescue: bool,
-    /// A part of it runs or is in effect, and its undo does not return to a harmful state. The undo may still meet a conflict.
+    /// It has a part to take back, and its undo needs neither a harmful state nor a pruned release. The undo may still meet a conflict.
     #[prost(bool, tag = "15")]
     pub undoable: bool,
     /// Only from ChangeService.Get: why the leader cannot start the next step yet.
@@ -1291,6 +1298,12 @@ pub struct SetGroupRequest {
     /// When a change of configurations turns successes into denials: "report" or "undo"; empty: no change.
     #[prost(string, tag = "14")]
     pub config_denials: ::prost::alloc::string::String,
+    /// Limits each wait for traffic, unless a change has its own limit; at most 10 minutes.
+    #[prost(uint64, optional, tag = "15")]
+    pub max_watch_ms: ::core::option::Option<u64>,
+    /// Return to the default limit of 30 seconds.
+    #[prost(bool, tag = "16")]
+    pub default_max_watch: bool,
 }
 /// Which nodes a change is for. Exactly one of the fields must be set.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1344,6 +1357,9 @@ pub struct RolloutPolicy {
     /// "open" (denied requests now pass).
     #[prost(string, repeated, tag = "13")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting. From feature level 6.
+    #[prost(uint64, optional, tag = "14")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 /// A request that each changed node sends through its own proxy.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1675,6 +1691,9 @@ pub struct OperationAccepted {
     /// What will hold the operation up, such as a lost node, with the command that goes on; and what it cannot check.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A minor gap in the nodes' access logs, which holds for every change; empty if there is none.
+    #[prost(string, tag = "6")]
+    pub log_note: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6871,6 +6890,9 @@ pub struct ConfigComparison {
     /// What the check on traffic will not see of these changes.
     #[prost(string, repeated, tag = "5")]
     pub traffic_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A minor gap in the nodes' access logs, which holds for every change; empty if there is none.
+    #[prost(string, tag = "6")]
+    pub log_note: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7014,6 +7036,12 @@ pub struct ApplyConfigsRequest {
     /// Intended effects: "4xx" (routes deny the requests that they served).
     #[prost(string, repeated, tag = "8")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The texts in `configs` that come from environment variables. The history masks the fields that have them.
+    #[prost(string, repeated, tag = "9")]
+    pub variable_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in RolloutPolicy.
+    #[prost(uint64, optional, tag = "10")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7162,6 +7190,9 @@ pub struct UndoConfigsRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
+    /// As in RolloutPolicy.
+    #[prost(uint64, optional, tag = "6")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8020,6 +8051,9 @@ pub struct GetChangeRequest {
     /// Leave out ChangeDetails.steps, which is cheaper for a client that polls.
     #[prost(bool, tag = "3")]
     pub brief: bool,
+    /// Do not mask the fields that had values from environment variables. Secret fields stay masked.
+    #[prost(bool, tag = "6")]
+    pub with_variable_values: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8098,6 +8132,12 @@ pub struct ConfigStepRequest {
     pub only_planned: bool,
     #[prost(message, repeated, tag = "6")]
     pub unplanned: ::prost::alloc::vec::Vec<UnplannedField>,
+    /// As in ApplyConfigsRequest.
+    #[prost(string, repeated, tag = "7")]
+    pub variable_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in RolloutPolicy.
+    #[prost(uint64, optional, tag = "8")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 /// A field whose changes a plan cannot foresee, because an install changes it in the plugin's schema.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -8134,6 +8174,9 @@ pub struct UndoChangeRequest {
     /// As in RemoveRequest, for the undo of a first install.
     #[prost(bool, tag = "9")]
     pub configs_gone: bool,
+    /// As in RolloutPolicy.
+    #[prost(uint64, optional, tag = "10")]
+    pub max_watch_ms: ::core::option::Option<u64>,
 }
 /// Generated client implementations.
 pub mod change_service_client {

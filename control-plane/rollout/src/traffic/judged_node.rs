@@ -87,7 +87,7 @@ pub(super) fn find_need_on_routes(
     earlier: &[WatchedNode<'_>],
     length: WatchLength,
     time: WatchTime,
-    is_relevant: &dyn Fn(Harm) -> bool,
+    is_relevant: impl Fn(Harm) -> bool,
 ) -> Option<Need> {
     if nodes
         .iter()
@@ -107,7 +107,7 @@ pub(super) fn find_need_on_routes(
         nodes: &Vec::from_iter(watched_nodes),
         findings: nodes.iter().flat_map(|node| &node.findings).collect(),
         earlier,
-        is_relevant,
+        relevant: &Vec::from_iter(Harm::ALL.into_iter().filter(|harm| is_relevant(*harm))),
         length,
         watched_ms: time.watched_ms(),
         now: time.now,

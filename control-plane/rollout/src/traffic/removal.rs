@@ -154,7 +154,7 @@ pub(crate) fn check_watch_after_detach(
         &[],
         WatchLength::Full,
         time,
-        &is_relevant,
+        is_relevant,
     );
     let is_node_open =
         |node: &JudgedNode<'_>| is_watch_open(&node.traffic, changed_at, node.served_at, round.now);

@@ -349,14 +349,7 @@ impl<'a> OpenWatch<'a> {
             return None;
         }
         let is_relevant = |harm| self.awaits_proof_of(harm);
-        find_need_on_routes(
-            self.state,
-            nodes,
-            &[],
-            WatchLength::Full,
-            time,
-            &is_relevant,
-        )
+        find_need_on_routes(self.state, nodes, &[], WatchLength::Full, time, is_relevant)
     }
 
     fn awaits_proof_of(&self, harm: Harm) -> bool {

@@ -207,7 +207,7 @@ impl WaveWatch<'_> {
             &earlier,
             self.length,
             time,
-            &could_fail_node,
+            could_fail_node,
         )
     }
 }

@@ -1,7 +1,7 @@
 //! Draws the nodes' traffic from a [`Scenario`], and runs a rollout on it by the leader's rules.
 
 use kctl_rollout::traffic::verdict::change::Change;
-use kctl_rollout::traffic::verdict::finding::Finding;
+use kctl_rollout::traffic::verdict::finding::{Finding, Harm};
 use kctl_rollout::traffic::verdict::judge;
 use kctl_rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
 use kctl_rollout::traffic::watch::{
@@ -308,7 +308,7 @@ impl Rollout {
             nodes: &self.list_watched(wave),
             findings: findings.iter().collect(),
             earlier: &self.list_watched(earlier),
-            is_relevant: &|_| true,
+            relevant: &Harm::ALL,
             length,
             watched_ms,
             now: Timestamp(self.now),

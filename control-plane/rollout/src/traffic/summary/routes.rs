@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use kctl_core::state::model::ClusterState;
 use kctl_shared::level::Level;
 use kctl_shared::plural::count;
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel, RouteProtocol};
+use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_shared::statistics::{Share, Significance};
 
 use super::findings::{Exposure, select_findings};

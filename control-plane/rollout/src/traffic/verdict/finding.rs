@@ -27,6 +27,16 @@ pub enum Harm {
 }
 
 impl Harm {
+    pub const ALL: [Self; 7] = [
+        Self::Crashes,
+        Self::Throws,
+        Self::ServerErrors,
+        Self::UpstreamErrors,
+        Self::Rejections,
+        Self::Admissions,
+        Self::Slowness,
+    ];
+
     pub fn code(self) -> Code {
         match self {
             Self::Crashes => Code::WORKERS_CRASH,

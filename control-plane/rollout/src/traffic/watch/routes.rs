@@ -36,6 +36,7 @@ const UNUSUAL_DUE_MS: u64 = 10_000;
 const MAX_SILENCE_MS: u64 = 8_000;
 
 /// The watch of a change's routes. Times are on the leader's clock.
+#[derive(Debug)]
 pub struct RouteWatch<'a> {
     /// The nodes that the change waits for.
     pub nodes: &'a [WatchedNode<'a>],
@@ -43,8 +44,8 @@ pub struct RouteWatch<'a> {
     pub findings: Vec<&'a Finding>,
     /// The nodes of earlier waves. The watch does not wait for evidence that they have given.
     pub earlier: &'a [WatchedNode<'a>],
-    /// Whether proof of this harm would have consequences beyond a report.
-    pub is_relevant: &'a dyn Fn(Harm) -> bool,
+    /// The kinds of harm whose proof would have consequences beyond a report.
+    pub relevant: &'a [Harm],
     pub length: WatchLength,
     pub watched_ms: u64,
     pub now: Timestamp,
@@ -57,7 +58,7 @@ impl RouteWatch<'_> {
             return None;
         }
         let is_suspected =
-            |finding: &&Finding| finding.awaits_route() && (self.is_relevant)(finding.harm);
+            |finding: &&Finding| finding.awaits_route() && self.relevant.contains(&finding.harm);
         if self.findings.iter().any(is_suspected) {
             return Some(Need::Proof);
         }
@@ -200,6 +201,6 @@ impl RouteWatch<'_> {
                     Certainty::Suspected => false,
                 }
         };
-        (self.is_relevant)(harm) && !self.findings.iter().any(is_decided)
+        self.relevant.contains(&harm) && !self.findings.iter().any(is_decided)
     }
 }

@@ -6,6 +6,7 @@
 //! 2. During a change, the leader names the routes that it affects, in a [`RouteSelector`].
 //! 3. The agent looks them up in Kong, which gives a [`RouteSet`], and reports their figures as
 //!    [`WatchedRoutes`].
+//! 4. For some minutes after the change, it sends only a short [`LaterReport`].
 //!
 //! An access log may not tell some routes apart, for example without the host. Their requests are
 //! counted together, like those of one route. Reports never have anything from a request itself.
@@ -14,6 +15,8 @@ mod counts;
 mod ledger;
 mod protocol;
 mod series;
+mod trail;
+mod trails;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +26,7 @@ pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
 pub use protocol::RouteProtocol;
 pub use series::{MAX_SPANS, Series, Span};
+pub use trails::{LaterReport, MAX_LISTED_TRAILS, RouteTrail, WatchedSets};
 
 /// Most routes that a report lists for one change, and most pools.
 pub const MAX_LISTED_ROUTES: usize = 64;
@@ -38,6 +42,9 @@ pub struct RouteSelector {
     /// Selects the routes for which Kong has an enabled configuration of this plugin.
     pub plugin: Option<String>,
     pub scopes: BTreeSet<RouteScope>,
+    /// Set once the change has ended: for this long, its routes are part of the [`LaterReport`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_ms: Option<u64>,
 }
 
 /// The routes of one plugin configuration. Without a route and a service, these are all routes.
@@ -90,13 +97,15 @@ pub struct RouteLabel {
     pub is_pooled: bool,
 }
 
-/// The part of a traffic report that is about routes. It is empty unless a change is in progress.
+/// The part of a traffic report that is about routes. It is empty unless a change is watched.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteReport {
     /// Every answer of the node, whether its route is known or not.
     pub all: Series,
     /// By the keys of [`RouteWatches`]. A key is missing until the agent has looked its routes up.
     pub watches: BTreeMap<String, WatchedRoutes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later: Option<LaterReport>,
 }
 
 /// The traffic of the routes that one change affects.

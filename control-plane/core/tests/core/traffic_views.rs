@@ -58,6 +58,7 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
             );
         }
         report.routes = Some(RouteReport {
+            later: None,
             all: ledger.all().clone(),
             watches: [(watch_key.clone(), ledger.report(&set, now))].into(),
         });

@@ -48,6 +48,7 @@ fn find_label(table: &RouteTable, key: RouteKey, route: Option<&str>) -> Option<
         ..RouteScope::default()
     };
     let selector = RouteSelector {
+        later_ms: None,
         plugin: None,
         scopes: [scope].into(),
     };

@@ -8,8 +8,9 @@ use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
 use crate::proto::agent as pb;
 use crate::routes::{
-    MAX_LISTED_ROUTES, MAX_SPANS, RouteCounts, RouteKey, RouteLabel, RouteReport, RouteScope,
-    RouteSelector, RouteTraffic, RouteWatches, Series, Span, WatchedRoutes,
+    LaterReport, MAX_LISTED_ROUTES, MAX_LISTED_TRAILS, MAX_SPANS, RouteCounts, RouteKey,
+    RouteLabel, RouteReport, RouteScope, RouteSelector, RouteTraffic, RouteTrail, RouteWatches,
+    Series, Span, WatchedRoutes,
 };
 use crate::time::Timestamp;
 
@@ -30,7 +31,7 @@ impl TryFrom<pb::WatchRoutes> for RouteWatches {
 }
 
 message! {
-    RouteSelector { plugin, scopes }
+    RouteSelector { plugin, scopes, later_ms }
     to_wire(selector) { watch: String::new() }
     from_wire(proto) {}
 }
@@ -43,7 +44,31 @@ message!(RouteScope {
     is_partial
 });
 
-message!(RouteReport { all, watches });
+message!(RouteReport {
+    all,
+    watches,
+    later
+});
+
+message! {
+    LaterReport { spared }
+    to_wire(report) {
+        trails: report.trails.to_wire(),
+        usual: Some(Span { counts: report.usual, ..Span::default() }.to_wire()),
+    }
+    from_wire(proto) {
+        trails: Wire::from_wire(Vec::from_iter(proto.trails.into_iter().take(MAX_LISTED_TRAILS)))?,
+        usual: Span::from_wire(proto.usual.unwrap_or_default())?.counts,
+    }
+}
+
+message! {
+    RouteTrail { series, name, watches }
+    to_wire(trail) { key: 0 }
+    from_wire(proto) {}
+}
+
+entry!(RouteTrail { key: RouteKey, .. });
 
 message! {
     WatchedRoutes { unknown, route_count, stream_route_count, total, omits_routes, omits_changes }

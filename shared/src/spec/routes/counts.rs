@@ -58,6 +58,27 @@ impl RouteCounts {
         u64::from(self.successes) + u64::from(self.client_errors) + u64::from(self.server_errors)
     }
 
+    /// The 5xx that no upstream explains.
+    pub fn own_errors(&self) -> u32 {
+        self.server_errors.saturating_sub(self.upstream_errors)
+    }
+
+    /// A `part` of these answers, from 0 to 1.
+    #[must_use]
+    pub fn scale(&self, part: f64) -> Self {
+        let scale = |count: u32| (f64::from(count) * part).round() as u32;
+        Self {
+            successes: scale(self.successes),
+            client_errors: scale(self.client_errors),
+            denials: scale(self.denials),
+            server_errors: scale(self.server_errors),
+            upstream_errors: scale(self.upstream_errors),
+            timed: scale(self.timed),
+            time_ms: self.mean_time_ms().unwrap_or(0) * u64::from(scale(self.timed)),
+            slower: self.slower.map(scale),
+        }
+    }
+
     pub fn mean_time_ms(&self) -> Option<u64> {
         self.time_ms.checked_div(self.timed.into())
     }

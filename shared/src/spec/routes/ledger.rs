@@ -11,6 +11,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::series::Grid;
+use super::trails::{self, LaterReport, Trails, WatchedSets};
 use super::{
     RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
 };
@@ -36,6 +37,7 @@ pub struct RouteLedger {
     /// Speeds up [`Self::report`]. Nothing can be subtracted from its sums, so it is emptied
     /// whenever `routes` drops answers, and the next [`Self::follow`] fills it again.
     cache: Vec<CachedChange>,
+    trails: Trails,
 }
 
 /// The routes that a change in progress affects, and the running sums of their answers.
@@ -103,6 +105,7 @@ impl RouteLedger {
             && self.has_room_for(route)
         {
             self.routes.entry(route).or_default().add(span, &self.grid);
+            self.trails.add(route, span);
             for change in &mut self.cache {
                 change.sums.add(route, &[span], &self.grid);
             }
@@ -116,6 +119,7 @@ impl RouteLedger {
     /// Drops the spans that reach beyond `time`.
     pub fn forget_since(&mut self, time: Timestamp) {
         self.cache.clear();
+        self.trails.forget_since(time);
         for series in self.routes.values_mut().chain([&mut self.all]) {
             series.spans.retain(|span| span.last <= time);
         }
@@ -146,6 +150,19 @@ impl RouteLedger {
                 },
             };
             self.cache.push(change);
+        }
+    }
+
+    /// Keeps a longer past for the routes of these changes, which have ended, and for no others.
+    pub fn follow_later(&mut self, sets: &WatchedSets<'_>) {
+        self.trails.follow(sets, &self.routes);
+    }
+
+    /// Reports on the routes of [`Self::follow_later`]. `sets` also has the changes in progress.
+    pub fn report_later(&self, sets: &WatchedSets<'_>) -> LaterReport {
+        LaterReport {
+            spared: trails::list_spared(sets, &self.routes, &self.all, self.grid.now),
+            ..self.trails.report(sets, &self.routes)
         }
     }
 

@@ -40,7 +40,7 @@ pub struct Span {
 }
 
 impl Span {
-    fn absorb(&mut self, other: &Self) {
+    pub(super) fn absorb(&mut self, other: &Self) {
         self.first = self.first.min(other.first);
         self.last = self.last.max(other.last);
         self.counts += other.counts;

@@ -135,6 +135,7 @@ impl Rollout {
             busy: true,
             timeline: self.timelines[node].clone(),
             routes: Some(RouteReport {
+                later: None,
                 all: ledger.all().clone(),
                 watches: [(WATCH_KEY.to_owned(), watched)].into(),
             }),

@@ -314,6 +314,7 @@ impl Agent {
         };
         let key = self.plugin_spec()?.operation.to_string();
         Some(RouteReport {
+            later: None,
             all: self.ledger.all().clone(),
             watches: [(key, self.ledger.report(&set, self.timeline.until))].into(),
         })

@@ -1,0 +1,203 @@
+//! Keeps a [`Trail`] for each route and pool of the changes that have ended, and reports on them.
+//!
+//! A route has one trail, however many changes affect it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+use super::trail::Trail;
+use super::{RouteCounts, RouteKey, RouteSet, Series, Span};
+use crate::time::Timestamp;
+
+/// Most trails in a report.
+pub const MAX_LISTED_TRAILS: usize = 24;
+/// 5xx are located over this time.
+const RECENT_MS: u64 = 30_000;
+/// Rarer 5xx are not worth locating.
+const LOCATED_ONE_IN: u64 = 200;
+/// A change is spared if its routes have fewer than one in this many of the 5xx.
+const SPARED_ONE_IN: u64 = 10;
+
+/// The routes of changes, by the keys of their watches.
+pub type WatchedSets<'a> = BTreeMap<&'a str, &'a RouteSet>;
+
+/// What a node reports in the minutes after changes. A busy route that is well adds nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaterReport {
+    /// Routes and pools that may be harmed. Then the sparse ones, whose past other nodes may lack.
+    pub trails: BTreeMap<RouteKey, RouteTrail>,
+    /// The recent answers of all routes that are not suspected.
+    pub usual: RouteCounts,
+    /// The watches whose routes have next to none of the node's present 5xx.
+    pub spared: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteTrail {
+    pub series: Series,
+    /// Such as "route pay" or "service shop". Like `watches`, it is empty unless harm is suspected.
+    pub name: String,
+    /// The watches that select it, whether their changes have ended or not.
+    pub watches: BTreeSet<String>,
+}
+
+impl RouteTrail {
+    pub fn is_suspected(&self) -> bool {
+        !self.watches.is_empty()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Trails {
+    by_key: FxHashMap<RouteKey, Trail>,
+    pools_of_routes: FxHashMap<RouteKey, Vec<RouteKey>>,
+}
+
+impl Trails {
+    /// Keeps trails for `sets` only. A new one begins with the answers in `routes`.
+    pub fn follow(&mut self, sets: &WatchedSets<'_>, routes: &FxHashMap<RouteKey, Series>) {
+        let mut former = std::mem::take(self).by_key;
+        let mut keep = |key: RouteKey, members: &[RouteKey]| {
+            self.by_key.entry(key).or_insert_with(|| {
+                former.remove(&key).unwrap_or_else(|| {
+                    let past = members.iter().filter_map(|member| routes.get(member));
+                    Trail::of(past.flat_map(|series| &series.spans).copied().collect())
+                })
+            });
+        };
+        for key in sets.values().flat_map(|set| set.members.keys()) {
+            keep(*key, &[*key]);
+        }
+        for (key, pool) in sets.values().flat_map(|set| &set.pools) {
+            keep(*key, &pool.members);
+            for member in &pool.members {
+                let pools = self.pools_of_routes.entry(*member).or_default();
+                if !pools.contains(key) {
+                    pools.push(*key);
+                }
+            }
+        }
+    }
+
+    pub fn add(&mut self, route: RouteKey, span: Span) {
+        let pools = self.pools_of_routes.get(&route).into_iter().flatten();
+        for key in pools.chain([&route]) {
+            if let Some(trail) = self.by_key.get_mut(key) {
+                trail.add(span);
+            }
+        }
+    }
+
+    pub fn forget_since(&mut self, time: Timestamp) {
+        for trail in self.by_key.values_mut() {
+            trail.forget_since(time);
+        }
+    }
+
+    pub fn report(
+        &self,
+        sets: &WatchedSets<'_>,
+        routes: &FxHashMap<RouteKey, Series>,
+    ) -> LaterReport {
+        let mut suspects = BTreeSet::new();
+        let mut ranked = Vec::new();
+        for (key, trail) in &self.by_key {
+            let suspicion = trail.rate_suspicion();
+            if suspicion.is_some() {
+                suspects.insert(*key);
+            }
+            if suspicion.is_some() || trail.is_sparse() {
+                let counts = trail.sum();
+                let failures = counts.answers() - u64::from(counts.successes);
+                ranked.push((Reverse((suspicion, failures)), *key));
+            }
+        }
+        ranked.sort_unstable();
+
+        let mut report = LaterReport::default();
+        for (_, key) in ranked.into_iter().take(MAX_LISTED_TRAILS) {
+            let trail = &self.by_key[&key];
+            let listed = if suspects.contains(&key) {
+                describe_suspect(key, trail, sets, &suspects)
+            } else {
+                RouteTrail {
+                    series: trail.summarize(),
+                    ..RouteTrail::default()
+                }
+            };
+            report.trails.insert(key, listed);
+        }
+        for (_, series) in routes.iter().filter(|(key, _)| !suspects.contains(*key)) {
+            report.usual += series.since(Timestamp(0));
+        }
+        report
+    }
+}
+
+fn describe_suspect(
+    key: RouteKey,
+    trail: &Trail,
+    sets: &WatchedSets<'_>,
+    suspects: &BTreeSet<RouteKey>,
+) -> RouteTrail {
+    let mut listed = RouteTrail {
+        series: trail.to_series(),
+        ..RouteTrail::default()
+    };
+    let mut routes = vec![key];
+    if let Some(label) = sets.values().find_map(|set| set.members.get(&key)) {
+        listed.name = format!("route {}", label.name);
+    } else if let Some(pool) = sets.values().find_map(|set| set.pools.get(&key)) {
+        listed.name.clone_from(&pool.name);
+        routes.clone_from(&pool.members);
+        // A change of the pool's healthy routes is not the cause.
+        if routes.iter().any(|route| suspects.contains(route)) {
+            routes.retain(|route| suspects.contains(route));
+        }
+    }
+    for (watch, set) in sets {
+        let selected = routes
+            .iter()
+            .filter(|route| set.members.contains_key(*route));
+        if 2 * selected.count() >= routes.len() {
+            listed.watches.insert((*watch).to_owned());
+        }
+    }
+    listed
+}
+
+/// See [`LaterReport::spared`]. `all` has every answer of the node.
+pub(super) fn list_spared(
+    sets: &WatchedSets<'_>,
+    routes: &FxHashMap<RouteKey, Series>,
+    all: &Series,
+    now: Timestamp,
+) -> BTreeSet<String> {
+    let from = now.minus_ms(RECENT_MS);
+    let count_errors = |series: &Series| u64::from(series.since(from).server_errors);
+    let errors = count_errors(all);
+    if errors * LOCATED_ONE_IN <= all.since(from).answers() {
+        return BTreeSet::new();
+    }
+    let failing: Vec<_> = routes
+        .iter()
+        .map(|(key, series)| (*key, count_errors(series)))
+        .filter(|(_, count)| *count > 0)
+        .collect();
+    let mut spared = BTreeSet::new();
+    for (watch, set) in sets {
+        // An answer whose route is unknown may belong to any change.
+        let elsewhere: u64 = failing
+            .iter()
+            .filter(|(key, _)| !set.members.contains_key(key))
+            .map(|(_, count)| count)
+            .sum();
+        if errors.saturating_sub(elsewhere) * SPARED_ONE_IN < errors {
+            spared.insert((*watch).to_owned());
+        }
+    }
+    spared
+}

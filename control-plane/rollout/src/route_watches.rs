@@ -8,8 +8,11 @@
 //! *applier* is the node that writes configurations for its group. In Kong's hybrid mode they also
 //! reach data planes in other groups.
 
+pub mod recent;
+
 use std::collections::BTreeSet;
 
+use kctl_core::state::changes::effects::Part;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
@@ -31,6 +34,14 @@ pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
     format!("{group}/{}", revision.number)
 }
 
+/// The key under which agents report the routes of a part of a change.
+pub fn part_key(group: &GroupName, part: Part<'_>) -> String {
+    match part {
+        Part::Release(operation) => operation_key(operation),
+        Part::Configs(revision) => revision_key(group, revision),
+    }
+}
+
 /// The key under which agents report one of a revision's separate scopes.
 pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
     format!("{revision_key}/{index}")
@@ -41,6 +52,8 @@ pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
 pub struct WatchedChange<'a> {
     pub key: String,
     subject: Subject<'a>,
+    /// See [`RouteSelector::later_ms`].
+    later_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -58,12 +71,14 @@ pub struct WatchVersion {
     key: String,
     /// A removal's list of entities only grows, so its length shows every change. 0 for others.
     entity_count: usize,
+    has_ended: bool,
 }
 
 impl WatchedChange<'_> {
     pub fn version(&self) -> WatchVersion {
         WatchVersion {
             key: self.key.clone(),
+            has_ended: self.later_ms.is_some(),
             entity_count: match self.subject {
                 Subject::Removal(operation) => operation.entities.len(),
                 Subject::Release(_) | Subject::Revision(_) | Subject::Scope(_) => 0,
@@ -74,21 +89,25 @@ impl WatchedChange<'_> {
     pub fn build_selector(&self) -> RouteSelector {
         match self.subject {
             Subject::Release(operation) => RouteSelector {
+                later_ms: self.later_ms,
                 plugin: Some(operation.plugin.to_string()),
                 scopes: BTreeSet::new(),
             },
             // Once the entities are deleted, Kong no longer knows the plugin's routes.
             Subject::Removal(operation) => RouteSelector {
+                later_ms: self.later_ms,
                 plugin: Some(operation.plugin.to_string()),
                 scopes: collect_scopes(
                     operation.entities.values().map(|place| decode_scope(place)),
                 ),
             },
             Subject::Revision(scopes) => RouteSelector {
+                later_ms: self.later_ms,
                 plugin: None,
                 scopes: scopes.clone(),
             },
             Subject::Scope(scope) => RouteSelector {
+                later_ms: self.later_ms,
                 plugin: None,
                 scopes: BTreeSet::from([scope.clone()]),
             },
@@ -96,7 +115,7 @@ impl WatchedChange<'_> {
     }
 }
 
-/// Lists the changes whose routes `node` reports. It does not loop over the other nodes.
+/// Lists the changes in progress whose routes `node` reports. It does not loop over other nodes.
 pub fn list_changes<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
@@ -131,7 +150,11 @@ pub fn list_changes<'a>(
             };
             if affects_node {
                 let key = operation_key(operation);
-                changes.push(WatchedChange { key, subject });
+                changes.push(WatchedChange {
+                    key,
+                    subject,
+                    later_ms: None,
+                });
             }
         }
 
@@ -196,11 +219,13 @@ fn list_watches_of_revision<'a>(
     let mut changes = vec![WatchedChange {
         key: key.clone(),
         subject: Subject::Revision(&watch.scopes),
+        later_ms: None,
     }];
     for (index, scope) in watch.separate_scopes.values().enumerate() {
         changes.push(WatchedChange {
             key: scope_key(&key, index),
             subject: Subject::Scope(scope),
+            later_ms: None,
         });
     }
     changes

@@ -238,6 +238,11 @@ pub(super) fn conclude_watch(
         return Err(not_watched());
     }
 
+    // Only a revision of feature level 6 has edits.
+    let stays_watched = record
+        .configs
+        .revision(revision)
+        .is_some_and(|own| own.edits.is_some());
     let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
     // Denials stay a problem if their undo has failed.
     let former_denials = watch.outcome.take().and_then(|former| former.denials);
@@ -245,8 +250,9 @@ pub(super) fn conclude_watch(
         denials: outcome.denials.or(former_denials),
         ..outcome
     });
-    // The scopes select the routes to watch, so a finished watch needs none.
-    watch.scopes.clear();
+    if !stays_watched {
+        watch.scopes.clear();
+    }
     watch.separate_scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),

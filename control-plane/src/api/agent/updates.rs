@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use kctl_core::desired::node_spec;
-use kctl_rollout::route_watches::{self, WatchVersion, WatchedChange};
+use kctl_rollout::route_watches::{self, WatchVersion, WatchedChange, recent};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
@@ -16,6 +16,7 @@ use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::agent::control_message::Body as ToAgent;
 use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::NodeSpec;
+use kctl_shared::time::Timestamp;
 
 use super::handshake::ConnectedAgent;
 use super::{AgentStream, SessionEnded};
@@ -81,7 +82,8 @@ impl AgentStream {
         // The agent must watch a change's routes before it makes the change. So the watches are
         // read after the spec, which makes them at least as new, and are sent before it.
         let can_read_watches = level >= Some(Level::FIVE);
-        if can_read_watches && let Some(watches) = self.take_changed_watches(node, last_sent) {
+        if can_read_watches && let Some(watches) = self.take_changed_watches(node, level, last_sent)
+        {
             self.send(ToAgent::WatchRoutes((&watches).into())).await?;
         }
 
@@ -108,12 +110,18 @@ impl AgentStream {
     fn take_changed_watches(
         &self,
         node: &NodeId,
+        level: Option<Level>,
         last_sent: &mut LastSent,
     ) -> Option<RouteWatches> {
         let inventory = &self.api.inventory;
         self.api.consensus.with_state(|state| {
-            let changes =
-                inventory.with_fleet(|fleet| route_watches::list_changes(state, fleet, node));
+            let changes = inventory.with_fleet(|fleet| {
+                let mut changes = route_watches::list_changes(state, fleet, node);
+                if level >= Some(Level::SIX) {
+                    changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
+                }
+                changes
+            });
             let versions = Some(changes.iter().map(WatchedChange::version).collect());
             if last_sent.watches == versions {
                 return None;

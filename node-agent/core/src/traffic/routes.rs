@@ -12,6 +12,7 @@
 //! during an outage of the database they say nothing about a release.
 
 mod backlog;
+mod later;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use kctl_shared::time::Timestamp;
 
 use crate::gateway::{Answers, RouteSets};
 use backlog::Backlog;
+use later::LaterWatches;
 
 /// Old and new workers both take requests for about this long.
 const RELOAD_GAP_MS: u64 = 300;
@@ -48,7 +50,9 @@ pub struct RouteRecorder {
     last_request_at: Option<Timestamp>,
 
     selectors: RouteWatches,
+    /// Of the changes in progress.
     watches: BTreeMap<String, RouteWatch>,
+    later: LaterWatches,
     /// Why no request can be attributed to a route. That makes even routes that were found useless.
     blind_spot: Option<String>,
 
@@ -91,6 +95,13 @@ impl RouteWatch {
         self.first_reload_at.unwrap_or(self.started_at)
     }
 
+    fn found_routes(&self) -> Option<&Arc<RouteSet>> {
+        match &self.routes {
+            Routes::Found(set) => Some(set),
+            Routes::Pending | Routes::Unknown { .. } => None,
+        }
+    }
+
     /// What a report would say now. `None` while the watch has nothing to report.
     fn outline<'a>(&'a self, blind_spot: &'a Option<String>) -> Option<Outline<'a>> {
         match (blind_spot, &self.routes) {
@@ -105,11 +116,20 @@ impl RouteWatch {
 
 impl RouteRecorder {
     /// Starts and ends watches.
-    pub fn watch(&mut self, selectors: RouteWatches, now: Timestamp) {
+    pub fn watch(&mut self, mut selectors: RouteWatches, now: Timestamp) {
         self.advance(now);
-        self.watches.retain(|key, _| selectors.contains_key(key));
+        self.later.replace(&mut selectors, now);
+        // Hand the routes over at once, before the ledger forgets the past of a long change.
+        let found: RouteSets = self
+            .watches
+            .iter()
+            .filter_map(|(key, watch)| Some((key.clone(), Ok(watch.found_routes()?.clone()))))
+            .collect();
+        self.later.set_routes(&found, &mut self.ledger);
+        self.watches
+            .retain(|key, _| selectors.contains_key(key) && !self.later.contains(key));
         for key in selectors.keys() {
-            if self.watches.contains_key(key) {
+            if self.watches.contains_key(key) || self.later.contains(key) {
                 continue;
             }
             self.mark_change(now);
@@ -139,6 +159,7 @@ impl RouteRecorder {
     }
 
     pub fn set_routes(&mut self, mut sets: RouteSets) {
+        self.later.set_routes(&sets, &mut self.ledger);
         for (key, watch) in &mut self.watches {
             watch.routes = match sets.remove(key) {
                 Some(Ok(set)) => Routes::Found(set),
@@ -156,6 +177,7 @@ impl RouteRecorder {
     pub fn advance(&mut self, now: Timestamp) {
         let was_clock_set_back = now < self.now;
         if was_clock_set_back {
+            self.later.rewind(self.now.since(now));
             self.gaps.clear();
             self.backlog = Backlog::default();
             self.paused_until = now;
@@ -166,6 +188,7 @@ impl RouteRecorder {
             }
         }
         self.now = now;
+        self.later.expire(&mut self.selectors, now);
         let watched_since = self.watches.values().map(|watch| watch.started_at).min();
         self.ledger.advance(now, watched_since);
     }
@@ -282,8 +305,11 @@ impl RouteRecorder {
 
     /// Whether the report is out of date in more than its figures.
     pub fn has_news(&self) -> bool {
+        if self.later.has_news() {
+            return true;
+        }
         if !self.has_watches() {
-            return self.report != RouteReport::default();
+            return !self.report.watches.is_empty() || !self.report.all.spans.is_empty();
         }
         let present = self.watches.iter().filter_map(|(key, watch)| {
             let outline = watch.outline(&self.blind_spot)?;
@@ -311,14 +337,20 @@ impl RouteRecorder {
         let changes = self
             .watches
             .values()
-            .filter_map(|watch| match &watch.routes {
-                Routes::Found(set) => Some((set, watch.changed_at())),
-                Routes::Pending | Routes::Unknown { .. } => None,
-            });
+            .filter_map(|watch| Some((watch.found_routes()?, watch.changed_at())));
         // The ledger keeps running sums for these changes, which makes their reports cheap.
         self.ledger.follow(changes);
 
-        self.report = RouteReport::default();
+        let in_progress = self
+            .watches
+            .iter()
+            .filter_map(|(key, watch)| Some((key.as_str(), &**watch.found_routes()?)));
+        self.report = RouteReport {
+            later: self
+                .later
+                .update_report(&self.ledger, in_progress.collect(), now),
+            ..RouteReport::default()
+        };
         if self.has_watches() {
             self.report.all = self.ledger.all().clone();
         }

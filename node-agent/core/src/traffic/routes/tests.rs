@@ -154,3 +154,26 @@ fn samples_with_thousands_of_routes_stay_whole_and_on_their_side_of_a_reload() {
         );
     }
 }
+
+#[test]
+fn a_watch_after_a_change_keeps_its_selector_is_not_awaited_and_ends_by_time() {
+    let mut recorder = start_watching();
+    recorder.record(sample(1, &[answer(500, 1, None)]), Timestamp(2_000));
+    let wanted = recorder.routes.list_wanted();
+    let selector = RouteSelector {
+        later_ms: Some(60_000),
+        ..RouteSelector::default()
+    };
+    recorder
+        .routes
+        .watch([(KEY.into(), selector)].into(), Timestamp(2_000));
+    assert_eq!(recorder.routes.list_wanted(), wanted);
+    assert!(!recorder.routes.is_awaited(Timestamp(2_000)));
+    let routes = report(&mut recorder, 2_000);
+    assert!(routes.watches.is_empty());
+    assert!(routes.later.unwrap().trails[&1].watches.contains(KEY));
+
+    recorder.record(sample(1, &[]), Timestamp(62_000));
+    assert!(recorder.routes.list_wanted().is_empty());
+    assert_eq!(report(&mut recorder, 62_000), RouteReport::default());
+}

@@ -1,0 +1,144 @@
+//! Derives the *later watches*: the routes of a change stay watched for ten minutes after its end.
+
+use kctl_core::state::changes::effects::Part;
+use kctl_core::state::changes::progress;
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::{OperationKind, Phase, TrafficCheck};
+use kctl_shared::level::Level;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::time::Timestamp;
+
+use super::{Subject, WatchedChange, find_applier_or_substitute, may_be_in_cluster, part_key};
+use crate::fleet::Fleet;
+use crate::traffic::later::AFTER_CHANGE_MS;
+
+/// An operation or a revision that reaches a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecentPart<'a> {
+    pub group: &'a GroupName,
+    pub part: Part<'a>,
+    /// When its later watch ends; `None` while it is in progress.
+    pub watched_until: Option<Timestamp>,
+}
+
+impl RecentPart<'_> {
+    /// Whether it has passed a check on traffic.
+    pub fn has_passed(&self) -> bool {
+        let is_checked = match self.part {
+            Part::Release(operation) => {
+                operation.phase == Phase::Succeeded && operation.policy.traffic != TrafficCheck::Off
+            }
+            Part::Configs(revision) => {
+                let watch = revision.watch.as_ref();
+                revision.harm().is_none()
+                    && watch.is_some_and(|watch| watch.check != TrafficCheck::Off)
+            }
+        };
+        is_checked && self.watched_until.is_some()
+    }
+}
+
+/// Lists the later watches of `node`. Only an agent of feature level 6 understands them.
+pub fn list_watches<'a>(
+    state: &'a ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    now: Timestamp,
+) -> Vec<WatchedChange<'a>> {
+    // An unchecked or failed change is watched only so that an earlier one is not blamed for it.
+    let parts = list_parts(state, fleet, node, now)
+        .into_iter()
+        .skip_while(|recent| !recent.has_passed());
+    let watches = parts.filter_map(|recent| {
+        let subject = match recent.part {
+            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+                Subject::Removal(operation)
+            }
+            Part::Release(operation) => Subject::Release(operation),
+            Part::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
+        };
+        Some(WatchedChange {
+            key: part_key(recent.group, recent.part),
+            subject,
+            later_ms: Some(recent.watched_until?.since(now)),
+        })
+    });
+    watches.collect()
+}
+
+/// Lists the parts that are in progress or ended lately, oldest first.
+pub(crate) fn list_parts<'a>(
+    state: &'a ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    now: Timestamp,
+) -> Vec<RecentPart<'a>> {
+    if state.feature_level < Level::SIX {
+        return Vec::new();
+    }
+    let own_group = state.nodes.get(node).map(|record| &record.group);
+    let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
+    let mut parts = Vec::new();
+    for (name, group) in &state.groups {
+        let is_own_group = Some(name) == own_group;
+        if !is_own_group && cluster.is_empty() {
+            continue;
+        }
+        for (part, ended_at) in list_ends(state, group) {
+            let watched_until = ended_at.map(|at| at.plus_ms(AFTER_CHANGE_MS));
+            let reaches_node = is_own_group
+                || find_writer(group, part)
+                    .is_some_and(|writer| may_be_in_cluster(fleet, writer, cluster));
+            if reaches_node && watched_until.is_none_or(|until| now < until) {
+                parts.push(RecentPart {
+                    group: name,
+                    part,
+                    watched_until,
+                });
+            }
+        }
+    }
+    parts.sort_by_key(|recent| recent.part.began_at());
+    parts
+}
+
+/// The kept parts of a group, each with its end if it has one.
+fn list_ends<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<(Part<'a>, Option<Timestamp>)> {
+    let mut ends = Vec::new();
+    for step in group.changes.iter().flat_map(|change| &change.steps) {
+        for operation in progress::operations_of(state, step) {
+            ends.push((Part::Release(operation), operation.finished_at));
+        }
+    }
+    let open: Vec<_> = group
+        .configs
+        .open_watches()
+        .map(|revision| revision.number)
+        .collect();
+    for revision in &group.configs.revisions {
+        if let Some(watch) = &revision.watch
+            && !watch.scopes.is_empty()
+        {
+            // The state does not say when a watch ended, so allow for a long one.
+            let ended_at = watch
+                .written_at
+                .unwrap_or(revision.at)
+                .plus_ms(ROUTE_WATCH_MS);
+            let has_ended = !open.contains(&revision.number);
+            ends.push((Part::Configs(revision), has_ended.then_some(ended_at)));
+        }
+    }
+    ends
+}
+
+/// The node through which the part changes configurations, if it does.
+fn find_writer<'a>(group: &'a Group, part: Part<'a>) -> Option<&'a NodeId> {
+    match part {
+        Part::Release(operation) if operation.kind == OperationKind::Remove => {
+            find_applier_or_substitute(operation)
+        }
+        Part::Release(_) => None,
+        Part::Configs(_) => group.configs.applier.as_ref().map(|(node, _)| node),
+    }
+}

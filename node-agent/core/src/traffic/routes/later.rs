@@ -1,0 +1,114 @@
+//! The watches of changes that have ended. The leader does not wait for them, so they leave the
+//! agent's pace alone. They end by the agent's clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kctl_shared::routes::{LaterReport, RouteLedger, RouteSet, RouteWatches, WatchedSets};
+use kctl_shared::time::Timestamp;
+
+use super::MANY_ROUTES;
+use crate::gateway::RouteSets;
+
+/// A report on many routes is reused for this long, while another change speeds the reports up.
+const MANY_ROUTES_PAUSE_MS: u64 = 2_500;
+
+#[derive(Debug, Default)]
+pub(super) struct LaterWatches {
+    ends: BTreeMap<String, Timestamp>,
+    /// The routes of the watches, as far as they are known.
+    sets: BTreeMap<String, Arc<RouteSet>>,
+    report: Option<LaterReport>,
+    paused_until: Timestamp,
+    has_news: bool,
+}
+
+impl LaterWatches {
+    /// Takes `later_ms` out of the selectors. The gateway then sees the same selector as during the
+    /// change, and does not read Kong's routes again.
+    pub fn replace(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
+        self.ends = selectors
+            .iter_mut()
+            .filter_map(|(key, selector)| {
+                Some((key.clone(), now.plus_ms(selector.later_ms.take()?)))
+            })
+            .collect();
+        // A new leader needs a fresh report to align the clocks, even from an idle node.
+        self.has_news = !self.ends.is_empty() || self.report.is_some();
+    }
+
+    pub fn contains(&self, key: &str) -> bool {
+        self.ends.contains_key(key)
+    }
+
+    /// Ends the watches whose time is over, and takes them out of `selectors`.
+    pub fn expire(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
+        for (key, _) in self.ends.iter().filter(|(_, end)| **end <= now) {
+            selectors.remove(key);
+        }
+        self.ends.retain(|_, end| *end > now);
+        self.has_news |= self.ends.is_empty() && self.report.is_some();
+    }
+
+    /// The clock was set back by `ms`, and the ledger has started over.
+    pub fn rewind(&mut self, ms: u64) {
+        for end in self.ends.values_mut() {
+            *end = end.minus_ms(ms);
+        }
+        self.sets.clear();
+        self.paused_until = Timestamp::default();
+    }
+
+    /// A watch keeps its former routes if `found` has none for it.
+    pub fn set_routes(&mut self, found: &RouteSets, ledger: &mut RouteLedger) {
+        let former_count = self.sets.len();
+        self.sets.retain(|key, _| self.ends.contains_key(key));
+        let mut has_changed = self.sets.len() != former_count;
+        for key in self.ends.keys() {
+            if let Some(Ok(set)) = found.get(key)
+                && self.sets.get(key).is_none_or(|own| !Arc::ptr_eq(own, set))
+            {
+                has_changed = true;
+                self.has_news |= self.sets.insert(key.clone(), set.clone()).is_none();
+            }
+        }
+        if has_changed {
+            ledger.follow_later(&self.list_sets());
+        }
+    }
+
+    fn list_sets(&self) -> WatchedSets<'_> {
+        self.sets
+            .iter()
+            .map(|(key, set)| (key.as_str(), &**set))
+            .collect()
+    }
+
+    pub fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    pub fn update_report(
+        &mut self,
+        ledger: &RouteLedger,
+        in_progress: WatchedSets<'_>,
+        now: Timestamp,
+    ) -> Option<LaterReport> {
+        if self.ends.is_empty() {
+            self.report = None;
+        } else if self.has_news || now >= self.paused_until {
+            let mut sets = self.list_sets();
+            sets.extend(in_progress);
+            self.report = Some(ledger.report_later(&sets));
+            if self
+                .sets
+                .values()
+                .any(|set| set.members.len() > MANY_ROUTES)
+            {
+                self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
+            }
+        }
+        self.has_news = false;
+        self.report.clone()
+    }
+}

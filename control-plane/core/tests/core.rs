@@ -33,6 +33,8 @@ mod details;
 mod ephemeral;
 #[path = "core/fixes.rs"]
 mod fixes;
+#[path = "core/later.rs"]
+mod later;
 #[path = "core/maintenance.rs"]
 mod maintenance;
 #[path = "core/max_watch.rs"]

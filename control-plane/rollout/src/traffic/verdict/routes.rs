@@ -18,6 +18,7 @@ mod past;
 mod rise;
 mod sequential;
 mod symptom;
+pub mod turn;
 
 use std::ops::Range;
 
@@ -65,7 +66,7 @@ pub enum Subject {
 impl<'a> NodeRoutes<'a> {
     /// Returns `None` if the report has no figures for the change that `key` identifies.
     pub fn of(report: &'a TrafficReport, key: &str, measured_at: Timestamp) -> Option<Self> {
-        let RouteReport { all, watches } = report.routes.as_ref()?;
+        let RouteReport { all, watches, .. } = report.routes.as_ref()?;
         Some(Self {
             report,
             all,

@@ -13,6 +13,7 @@
 use std::cmp::Ordering;
 
 use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::Part;
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
 use kctl_rollout::{runbook, traffic};
@@ -132,14 +133,25 @@ pub(super) fn split_by_harm(
     sources: ViewSources<'_>,
     operation: &Operation,
 ) -> (Vec<NodeId>, Vec<NodeId>) {
+    let mut on_routes = traffic::later::routes::find_caused_by(
+        sources.state,
+        sources.fleet,
+        &operation.group,
+        sources.now,
+    );
+    // Another release does not take a configuration back.
+    on_routes.retain(
+        |harm| matches!(harm.part, Part::Release(cause) if cause.plugin == operation.plugin),
+    );
     operation.nodes().into_iter().partition(|node| {
-        traffic::is_harmed(
-            sources.state,
-            sources.fleet,
-            node,
-            &operation.plugin,
-            sources.now,
-        )
+        on_routes.iter().any(|harm| harm.nodes.contains(node))
+            || traffic::is_harmed(
+                sources.state,
+                sources.fleet,
+                node,
+                &operation.plugin,
+                sources.now,
+            )
     })
 }
 

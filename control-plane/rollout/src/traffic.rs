@@ -47,7 +47,8 @@ use kctl_shared::traffic::TrafficReport;
 use super::fleet::Fleet;
 use super::round::PlanningRound;
 
-/// Whether `plugin` throws errors on the node, or the node's clients suffer from a change.
+/// Whether `plugin` throws errors on the node, or the node's clients suffer from a change. Harm on
+/// single routes is a verdict on the whole group; see [`later::routes`].
 pub fn is_harmed(
     state: &ClusterState,
     fleet: &Fleet,
@@ -79,7 +80,12 @@ pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -
     // Nodes that are drained or restarted keep to the limits, or the whole group would be out.
     let stays_in_service =
         traffic_report(round.fleet, node).is_some_and(|report| !report.interrupts);
-    stays_in_service && is_harmed(round.state, round.fleet, node, &operation.plugin, round.now)
+    // The group's verdict on routes has made the operation urgent, so the node's hint is enough.
+    let has_harmed_route =
+        operation.policy.urgent && later::routes::has_suspicion(round.fleet, node);
+    stays_in_service
+        && (has_harmed_route
+            || is_harmed(round.state, round.fleet, node, &operation.plugin, round.now))
 }
 
 fn traffic_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a TrafficReport> {

@@ -23,6 +23,14 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect
         return true;
     }
 
+    let on_routes = traffic::later::routes::find_caused_by(state, fleet, group, now);
+    if on_routes
+        .iter()
+        .any(|harm| harm.part.is(effect.part) && harm.denying_revision().is_none())
+    {
+        return true;
+    }
+
     let nodes = list_reached_nodes(sources, group, effect.part);
     let errors: Vec<_> = nodes
         .iter()

@@ -4,6 +4,11 @@
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
 //! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 //! A `rehearsal_only` operation is a dry run, so it is no change.
+//!
+//! This file judges whole nodes, and [`routes`] the routes of the recent changes.
+
+mod causes;
+pub mod routes;
 
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::{ClusterState, Group};

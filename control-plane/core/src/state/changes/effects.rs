@@ -10,7 +10,7 @@ use kctl_shared::spec::Purpose;
 use kctl_shared::time::Timestamp;
 
 use super::{Change, progress};
-use crate::state::configs::{ConfigRevision, Configs};
+use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
 use crate::state::history::Revision;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, Phase};
@@ -23,6 +23,15 @@ pub enum Part<'a> {
 }
 
 impl Part<'_> {
+    /// Whether two parts of one group are the same.
+    pub fn is(&self, other: Part<'_>) -> bool {
+        match (*self, other) {
+            (Part::Release(own), Part::Release(other)) => own.id == other.id,
+            (Part::Configs(own), Part::Configs(other)) => own.number == other.number,
+            _ => false,
+        }
+    }
+
     pub fn began_at(&self) -> Timestamp {
         match self {
             Self::Release(operation) => operation.created_at,
@@ -69,6 +78,15 @@ pub fn list<'a>(
     effects
 }
 
+/// The effects that last, in the same order. A change and its undo cancel out.
+pub fn list_lasting<'a>(effects: &[Effect<'a>]) -> Vec<Effect<'a>> {
+    effects
+        .iter()
+        .filter(|effect| effect.undone_by.is_none() && !effect.cancels_any(effects))
+        .copied()
+        .collect()
+}
+
 fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -> Vec<Effect<'a>> {
     let mut effects = Vec::new();
     for (index, step) in change.steps.iter().enumerate() {
@@ -102,7 +120,45 @@ fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -
     effects
 }
 
-impl Effect<'_> {
+impl<'a> Effect<'a> {
+    /// `None` for a release, and for a revision from below feature level 6.
+    pub fn edits(&self) -> Option<&'a PluginEdits> {
+        match self.part {
+            Part::Configs(revision) => revision.edits_of(self.plugin),
+            Part::Release(_) => None,
+        }
+    }
+
+    /// Whether it is an undo that has taken one of `effects` back.
+    pub fn cancels_any(&self, effects: &[Effect<'_>]) -> bool {
+        effects.iter().any(|effect| {
+            effect.plugin == self.plugin && effect.undone_by == Some(self.change.number)
+        })
+    }
+
+    /// Whether a later one of the `lasting` effects may stand in the way of its undo. The state has
+    /// no values, so any later edit of the same configuration counts.
+    pub fn may_conflict(&self, lasting: &[Effect<'_>]) -> bool {
+        lasting
+            .iter()
+            .filter(|later| later.part.began_at() > self.part.began_at())
+            .filter(|later| {
+                later.plugin == self.plugin && later.change.number != self.change.number
+            })
+            .any(|later| match (self.part, later.part) {
+                (Part::Release(_), Part::Release(_)) => true,
+                // The undo of a first install would delete the later configurations.
+                (Part::Release(operation), Part::Configs(_)) => {
+                    operation.former_release().is_none()
+                }
+                (Part::Configs(_), Part::Release(_)) => false,
+                (Part::Configs(_), Part::Configs(_)) => self
+                    .edits()
+                    .zip(later.edits())
+                    .is_none_or(|(own, other)| own.may_overlap(other)),
+            })
+    }
+
     pub fn is_undo(&self) -> bool {
         match self.part {
             Part::Release(operation) => operation.undo_to.is_some() || self.change.undoes.is_some(),

@@ -1,0 +1,255 @@
+//! Decides which recent change is to blame for a turn on a route, if any.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_core::state::changes::effects::{self, Effect, Part};
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_core::state::operation::{Accepted, OperationKind, StepKind};
+use kctl_shared::routes::Span;
+use kctl_shared::spec::Purpose;
+use kctl_shared::time::Timestamp;
+
+use crate::route_watches::part_key;
+use crate::route_watches::recent::RecentPart;
+use crate::traffic::ongoing::find_served_at;
+use crate::traffic::verdict::finding::Harm;
+use crate::traffic::verdict::routes::turn::Turn;
+
+/// Logs and samples date an answer no more exactly than this.
+const BLUR_MS: u64 = 1_000;
+
+/// A recent operation or revision, and what has become of it.
+pub(super) struct Cause<'a> {
+    pub recent: RecentPart<'a>,
+    key: String,
+    /// The plugins for which it is in effect.
+    plugins: BTreeSet<&'a str>,
+    /// The agents say which routes it affects.
+    is_watched: bool,
+    began_at: Timestamp,
+    /// Since when all requests meet it.
+    served_at: Option<Timestamp>,
+    fate: Fate,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fate {
+    Lasts,
+    /// It was rolled back or undone.
+    Reverted {
+        at: Timestamp,
+    },
+    /// It takes back the change that began at `of`. A cure has ended a harm.
+    Undo {
+        of: Timestamp,
+        is_cure: bool,
+    },
+}
+
+/// `parts` are oldest first, and so is the result. Workers get a configuration within `delay_ms`.
+pub(super) fn list<'a>(
+    state: &'a ClusterState,
+    parts: &[RecentPart<'a>],
+    delay_ms: u64,
+    now: Timestamp,
+) -> Vec<Cause<'a>> {
+    let mut histories = BTreeMap::new();
+    let mut is_watched = false;
+    let mut causes = Vec::new();
+    for recent in parts {
+        let Some(group) = state.groups.get(recent.group) else {
+            continue;
+        };
+        let history = histories.entry(recent.group).or_insert_with(|| History {
+            state,
+            group,
+            effects: effects::list(state, group, &group.changes),
+            delay_ms,
+            now,
+        });
+        is_watched |= recent.has_passed();
+        let own = history.list_own(recent.part);
+        let lasting = own.iter().filter(|effect| effect.undone_by.is_none());
+        causes.push(Cause {
+            recent: *recent,
+            key: part_key(recent.group, recent.part),
+            plugins: lasting.map(|effect| effect.plugin).collect(),
+            is_watched,
+            began_at: find_start(recent.part),
+            served_at: history.find_arrival(recent.part),
+            fate: history.find_fate(recent.part, &own),
+        });
+    }
+    causes
+}
+
+/// A release reaches no client before its first wave.
+fn find_start(part: Part<'_>) -> Timestamp {
+    if let Part::Release(operation) = part
+        && let Some(wave) = operation.steps_of(StepKind::Enable).next()
+        && let Some(at) = wave
+            .nodes
+            .values()
+            .filter_map(|entry| entry.dispatched_at)
+            .min()
+    {
+        return at;
+    }
+    part.began_at()
+}
+
+struct History<'a> {
+    state: &'a ClusterState,
+    group: &'a Group,
+    effects: Vec<Effect<'a>>,
+    delay_ms: u64,
+    now: Timestamp,
+}
+
+impl<'a> History<'a> {
+    fn list_own(&self, part: Part<'_>) -> Vec<Effect<'a>> {
+        self.effects
+            .iter()
+            .filter(|effect| effect.part.is(part))
+            .copied()
+            .collect()
+    }
+
+    fn find_arrival(&self, part: Part<'_>) -> Option<Timestamp> {
+        match part {
+            Part::Release(operation) => operation.finished_at,
+            Part::Configs(revision) => find_served_at(revision, self.delay_ms),
+        }
+    }
+
+    fn find_fate(&self, part: Part<'a>, own: &[Effect<'a>]) -> Fate {
+        match own.iter().find(|effect| effect.undone_by.is_none()) {
+            Some(undo) if undo.is_undo() => {
+                let oldest = self
+                    .effects
+                    .iter()
+                    .rfind(|effect| effect.undone_by == Some(undo.change.number));
+                Fate::Undo {
+                    of: oldest
+                        .map(|effect| effect.part.began_at())
+                        .unwrap_or_default(),
+                    is_cure: undo.has_ended_harm(self.state, self.group),
+                }
+            }
+            Some(_) => Fate::Lasts,
+            None => {
+                let revert = self.find_revert(part, own);
+                Fate::Reverted {
+                    at: revert
+                        .and_then(|revert| self.find_arrival(revert))
+                        .unwrap_or(self.now),
+                }
+            }
+        }
+    }
+
+    /// What has taken `part` back. An operation rolls itself back.
+    fn find_revert(&self, part: Part<'a>, own: &[Effect<'a>]) -> Option<Part<'a>> {
+        let undo = self.effects.iter().find(|undo| {
+            own.iter()
+                .any(|effect| effect.undone_by == Some(undo.change.number))
+        });
+        match (undo, part) {
+            (Some(undo), _) => Some(undo.part),
+            (None, Part::Configs(revision)) if revision.harm().is_some() => self
+                .group
+                .configs
+                .revision(revision.number + 1)
+                .map(Part::Configs),
+            (None, _) => Some(part),
+        }
+    }
+}
+
+impl Cause<'_> {
+    /// Whether it may affect a route that the agents list under these `watches`.
+    pub fn may_touch(&self, watches: &BTreeSet<&str>) -> bool {
+        !self.is_watched || watches.contains(self.key.as_str())
+    }
+
+    /// Whether the span is from a time that was taken back, and so says nothing about the present.
+    pub fn voids(&self, span: &Span) -> bool {
+        let middle = span.first.plus_ms(span.last.since(span.first) / 2);
+        matches!(self.fate, Fate::Reverted { at } if self.began_at <= middle && span.last <= at.plus_ms(BLUR_MS))
+    }
+
+    /// Whether a person may have made the change for this very effect.
+    fn may_intend(&self, harm: Harm) -> bool {
+        let option = match harm {
+            Harm::Rejections => Accepted::Rejections,
+            Harm::Admissions => Accepted::Open,
+            Harm::Slowness => Accepted::Slower,
+            _ => return false,
+        };
+        match self.recent.part {
+            _ if self.fate != Fate::Lasts => true,
+            Part::Release(operation) => {
+                operation.policy.accept.contains(&option)
+                    || matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue)
+                    || (operation.kind == OperationKind::Remove && harm != Harm::Slowness)
+            }
+            Part::Configs(revision) => {
+                harm == Harm::Admissions || (harm == Harm::Rejections && !revision.checks_denials())
+            }
+        }
+    }
+
+    /// Whether its own watch has found this harm.
+    fn is_known_for(&self, harm: Harm) -> bool {
+        let Part::Configs(revision) = self.recent.part else {
+            return false;
+        };
+        harm == Harm::Rejections
+            && revision
+                .outcome()
+                .is_some_and(|outcome| outcome.denials.is_some())
+    }
+}
+
+/// Finds the last of a route's changes before the turn, unless the turn is no problem.
+pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
+    let mut earlier = changes.to_vec();
+    earlier.retain(|cause| cause.is_watched && cause.began_at <= turn.began.end().plus_ms(BLUR_MS));
+    let last_lasting = earlier
+        .iter()
+        .rfind(|cause| cause.fate == Fate::Lasts)
+        .map(|cause| cause.began_at);
+    earlier.retain(|cause| match cause.fate {
+        Fate::Lasts => true,
+        Fate::Reverted { .. } => false,
+        // A change and its undo cancel out, and leave the change before them.
+        Fate::Undo { of, .. } => last_lasting.is_none_or(|at| of <= at),
+    });
+    let mut cause = *earlier.last()?;
+
+    // No usual answer has cleared these changes, so any of them may be the cause.
+    earlier.retain(|other| {
+        other.key == cause.key || other.served_at.is_none_or(|at| at >= *turn.began.start())
+    });
+    if earlier.iter().any(|other| other.may_intend(turn.harm)) {
+        return None;
+    }
+    if let Some(known) = earlier
+        .iter()
+        .copied()
+        .find(|other| other.is_known_for(turn.harm))
+    {
+        cause = known;
+    }
+
+    // A later change of the same plugin may be the fix. The next request will tell.
+    let may_be_fixed = changes.iter().any(|later| {
+        later.began_at > cause.began_at
+            && !later.plugins.is_disjoint(&cause.plugins)
+            && later
+                .served_at
+                .is_some_and(|at| turn.latest_at <= at.plus_ms(BLUR_MS))
+    });
+    let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
+    (cause.recent.has_passed() && !is_cure && !may_be_fixed).then_some(cause)
+}

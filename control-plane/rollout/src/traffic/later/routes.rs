@@ -1,0 +1,223 @@
+//! Finds harm on the routes of the changes of the last ten minutes.
+//!
+//! A rare route has too few answers on any one node, so a group's nodes are judged together. That
+//! reads all their reports: ask once for a group, not for each node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_core::state::changes::effects::Part;
+use kctl_core::state::configs::Denials;
+use kctl_core::state::model::ClusterState;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
+use kctl_shared::time::Timestamp;
+
+use super::causes::{self, Cause};
+use crate::fleet::Fleet;
+use crate::route_watches::recent;
+use crate::traffic::node_traffic::NodeTraffic;
+use crate::traffic::verdict::finding::Harm;
+use crate::traffic::verdict::routes::turn::{Turn, find_turns};
+
+/// More nodes add nothing to the verdict on a route.
+const MAX_SUMMED_NODES: usize = 16;
+/// One in this many nodes must suspect a route. Healthy nodes do not list it, so the stray errors of
+/// a large group would add up to a total failure.
+const SUSPECTING_ONE_IN: usize = 4;
+
+/// One kind of harm that one operation or revision does.
+#[derive(Clone, Debug)]
+pub struct RouteHarm<'a> {
+    /// The group of the change. For data planes, it may be that of their control plane.
+    pub group: &'a GroupName,
+    pub part: Part<'a>,
+    /// Of the route on which it began. Its figures name that route.
+    pub turn: Turn,
+    pub nodes: BTreeSet<&'a NodeId>,
+}
+
+impl RouteHarm<'_> {
+    /// The number of the revision, if the harm is a lock-out by one.
+    pub fn denying_revision(&self) -> Option<u32> {
+        match (self.part, self.turn.harm) {
+            (Part::Configs(revision), Harm::Rejections) => Some(revision.number),
+            _ => None,
+        }
+    }
+}
+
+/// What the nodes report about one route or pool.
+type Listings<'a> = Vec<(NodeTraffic<'a>, &'a RouteTrail)>;
+
+pub fn find_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a LaterReport> {
+    fleet
+        .status(node)?
+        .traffic
+        .as_ref()?
+        .routes
+        .as_ref()?
+        .later
+        .as_ref()
+}
+
+/// Whether the node has a hint of harm on a route. That is cheap to tell, and no verdict.
+pub fn has_suspicion(fleet: &Fleet, node: &NodeId) -> bool {
+    find_report(fleet, node)
+        .is_some_and(|report| report.trails.values().any(RouteTrail::is_suspected))
+}
+
+/// Finds what harms the clients of the group's nodes.
+pub fn find_in_group<'a>(
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    group: &GroupName,
+    now: Timestamp,
+) -> Vec<RouteHarm<'a>> {
+    let reports: Vec<_> = state
+        .nodes_of(group)
+        .filter_map(|(node, _)| Some((find_report(fleet, node)?, NodeTraffic::of(fleet, node)?)))
+        .filter(|(report, _)| report.usual.answers() > 0 || !report.trails.is_empty())
+        .filter(|(_, traffic)| fleet.is_kong_running(traffic.node, now))
+        .collect();
+    let routes = list_suspected(&reports);
+    let Some((traffic, _)) = routes.iter().flatten().next() else {
+        return Vec::new();
+    };
+    let parts = recent::list_parts(state, fleet, traffic.node, now);
+    let causes = causes::list(state, &parts, traffic.report.config_delay_ms, now);
+    let usual: RouteCounts = reports
+        .iter()
+        .take(MAX_SUMMED_NODES)
+        .map(|(report, _)| report.usual)
+        .sum();
+
+    let mut found: Vec<_> = routes
+        .iter()
+        .flat_map(|listings| judge(listings, &causes, usual, now))
+        .collect();
+    found.sort_by_key(|harm| *harm.turn.began.end());
+    let mut harms: Vec<RouteHarm<'a>> = Vec::new();
+    for harm in found {
+        let same = harms.iter_mut().find(|first| {
+            first.group == harm.group
+                && first.part.is(harm.part)
+                && first.turn.harm == harm.turn.harm
+        });
+        match same {
+            Some(first) => first.nodes.extend(harm.nodes),
+            None => harms.push(harm),
+        }
+    }
+    harms
+}
+
+/// Finds the harm that the group's changes do, also on its data planes in other groups.
+pub fn find_caused_by<'a>(
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    group: &GroupName,
+    now: Timestamp,
+) -> Vec<RouteHarm<'a>> {
+    let suspecting: BTreeSet<_> = NodeTraffic::of_serving_nodes(state, fleet, group)
+        .into_iter()
+        .filter(|traffic| has_suspicion(fleet, traffic.node))
+        .filter_map(|traffic| Some(&state.nodes.get(traffic.node)?.group))
+        .collect();
+    suspecting
+        .into_iter()
+        .flat_map(|serving| find_in_group(state, fleet, serving, now))
+        .filter(|harm| harm.group == group)
+        .collect()
+}
+
+/// Finds the lock-outs that the group's traffic shows now, by the numbers of their revisions.
+pub fn find_denials(
+    state: &ClusterState,
+    fleet: &Fleet,
+    group: &GroupName,
+    now: Timestamp,
+) -> BTreeMap<u32, Denials> {
+    let mut denials = BTreeMap::new();
+    for harm in find_caused_by(state, fleet, group, now) {
+        if let Some(revision) = harm.denying_revision() {
+            denials.insert(
+                revision,
+                Denials {
+                    figures: harm.turn.figures,
+                    ..Denials::default()
+                },
+            );
+        }
+    }
+    denials
+}
+
+fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Listings<'a>> {
+    let mut suspicions = BTreeMap::<RouteKey, usize>::new();
+    for (key, trail) in reports.iter().flat_map(|(report, _)| &report.trails) {
+        if trail.is_suspected() {
+            *suspicions.entry(*key).or_default() += 1;
+        }
+    }
+    suspicions.retain(|_, count| *count * SUSPECTING_ONE_IN >= reports.len());
+    let mut routes = Vec::new();
+    for key in suspicions.keys() {
+        let listings = reports
+            .iter()
+            .filter_map(|&(report, traffic)| Some((traffic, report.trails.get(key)?)));
+        routes.push(listings.collect());
+    }
+    routes
+}
+
+fn judge<'a>(
+    listings: &[(NodeTraffic<'a>, &'a RouteTrail)],
+    causes: &[Cause<'a>],
+    usual: RouteCounts,
+    now: Timestamp,
+) -> Vec<RouteHarm<'a>> {
+    let suspecting = || listings.iter().filter(|(_, trail)| trail.is_suspected());
+    let trails: Vec<_> = suspecting()
+        .take(MAX_SUMMED_NODES)
+        .map(|(_, trail)| *trail)
+        .collect();
+    let watches = list_agreed_watches(&trails);
+    let changes: Vec<_> = causes
+        .iter()
+        .filter(|cause| cause.may_touch(&watches))
+        .collect();
+
+    let mut spans = Vec::new();
+    for (traffic, trail) in listings.iter().take(MAX_SUMMED_NODES) {
+        spans.extend(trail.series.spans.iter().map(|span| Span {
+            first: traffic.uncapped_leader_time(span.first),
+            last: traffic.uncapped_leader_time(span.last),
+            counts: span.counts,
+        }));
+    }
+    spans.retain(|span| !changes.iter().any(|cause| cause.voids(span)));
+
+    let harms = find_turns(&spans, usual, now)
+        .into_iter()
+        .filter_map(|mut turn| {
+            let cause = causes::blame(&changes, &turn)?;
+            turn.figures = format!("on {}, {}", trails.first()?.name, turn.figures);
+            Some(RouteHarm {
+                group: cause.recent.group,
+                part: cause.recent.part,
+                turn,
+                nodes: suspecting().map(|(traffic, _)| traffic.node).collect(),
+            })
+        });
+    harms.collect()
+}
+
+/// The watches that most nodes name. For a pool they differ, because each node suspects other routes.
+fn list_agreed_watches<'a>(trails: &[&'a RouteTrail]) -> BTreeSet<&'a str> {
+    let mut votes = BTreeMap::<&str, usize>::new();
+    for watch in trails.iter().copied().flat_map(|trail| &trail.watches) {
+        *votes.entry(watch.as_str()).or_default() += 1;
+    }
+    votes.retain(|_, count| 2 * *count > trails.len());
+    votes.into_keys().collect()
+}

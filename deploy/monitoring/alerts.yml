@@ -61,7 +61,7 @@ groups:
       - alert: KctlProblem
         expr: >-
           max by (job, code) (
-            kctl_problems{severity="error", code!~"PLUGIN_THROWS|WORKERS_CRASH|ERRORS_ROSE|REQUESTS_SLOW|CONFIG_DENIES"}
+            kctl_problems{severity="error", code!~"PLUGIN_THROWS|WORKERS_CRASH|ERRORS_ROSE|REJECTIONS_ROSE|DENIALS_VANISHED|REQUESTS_SLOW|CONFIG_DENIES"}
             and on (job, instance) kctl_raft_leader == 1
           ) > 0
         for: 5m
@@ -73,7 +73,7 @@ groups:
       - alert: KctlClientsHarmed
         expr: >-
           max by (job, code) (
-            kctl_problems{code=~"WORKERS_CRASH|ERRORS_ROSE|REQUESTS_SLOW"} and on (job, instance) kctl_raft_leader == 1
+            kctl_problems{code=~"WORKERS_CRASH|ERRORS_ROSE|REJECTIONS_ROSE|DENIALS_VANISHED|REQUESTS_SLOW"} and on (job, instance) kctl_raft_leader == 1
           ) > 0
         for: 1m
         labels: {severity: critical}

@@ -1,6 +1,7 @@
 //! The view of the configurations that deny requests which used to succeed.
 
 use kctl_core::state::configs::denials::{self, OpenDenials};
+use kctl_rollout::traffic::later::routes::find_denials;
 use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
@@ -13,7 +14,8 @@ impl ViewSources<'_> {
         let Some(group) = self.state.groups.get(name) else {
             return Vec::new();
         };
-        denials::list_open(self.state, group)
+        let present = find_denials(self.state, self.fleet, name, self.now);
+        denials::list_open(self.state, group, &present)
             .iter()
             .map(|open| build_view(name, open))
             .collect()
@@ -59,7 +61,7 @@ fn describe(open: &OpenDenials<'_>) -> String {
         open.figures
     );
     if open.may_have_ended {
-        message += "; not checked again since a later change replaced a part of it";
+        message += "; not checked again since a later change edited its configurations";
     }
     message
 }

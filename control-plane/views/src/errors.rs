@@ -16,7 +16,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::{NodeStatus, StepWord};
+use kctl_shared::spec::{Failure, NodeStatus, StepWord};
 use kctl_shared::traffic::LuaError;
 
 use self::fix::Fix;
@@ -68,22 +68,37 @@ impl ViewSources<'_> {
         fixes: &mut Fixes,
         view: &mut v1::NodeView,
     ) {
-        for harm in later::find_harm(self.state, self.fleet, node, self.now) {
-            let problem = Problem::Harm(harm.failure.code.clone());
-            let mut condition = v1::Condition::from(harm.failure);
-            if let Some(Fix { command, undo }) = fixes.find(*self, group, problem) {
-                let symptom = condition.message;
-                condition.message = format!("{symptom}{UNDO_SEPARATOR}{command}");
-                condition.facts = Some(v1::ProblemFacts {
-                    undo_command: command,
-                    undo,
-                    symptom,
-                    ..Default::default()
-                });
+        let mut harms = later::find_harm(self.state, self.fleet, node, self.now);
+        for problem in fixes.list_on_routes(*self, group) {
+            if problem.nodes.contains(node) {
+                // The figures of the whole node show the same harm, less exactly.
+                harms.retain(|harm| harm.failure.code != problem.failure.code);
+                view.conditions.push(build_condition(
+                    problem.failure.clone(),
+                    problem.fix.clone(),
+                ));
             }
-            view.conditions.push(condition);
+        }
+        for harm in harms {
+            let fix = fixes.find(*self, group, Problem::Harm(harm.failure.code.clone()));
+            view.conditions.push(build_condition(harm.failure, fix));
         }
     }
+}
+
+fn build_condition(failure: Failure, fix: Option<Fix>) -> v1::Condition {
+    let mut condition = v1::Condition::from(failure);
+    if let Some(Fix { command, undo }) = fix {
+        let symptom = condition.message;
+        condition.message = format!("{symptom}{UNDO_SEPARATOR}{command}");
+        condition.facts = Some(v1::ProblemFacts {
+            undo_command: command,
+            undo,
+            symptom,
+            ..Default::default()
+        });
+    }
+    condition
 }
 
 fn warn_of_unreadable_log(status: &NodeStatus, view: &mut v1::NodeView) {

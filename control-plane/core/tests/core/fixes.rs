@@ -38,6 +38,7 @@ fn pass_seconds(world: &mut World, seconds: u64) {
 fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32>) {
     pass_seconds(world, 1);
     let edit = Edit {
+        fields: Default::default(),
         scope: format!("service {service}"),
         routes: RouteScope {
             service: Some(service.into()),

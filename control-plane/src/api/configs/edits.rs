@@ -29,6 +29,8 @@ use crate::api::Api;
 
 /// The log names this many edits of each plugin, and counts the others.
 const NAMED_EDITS: usize = 10;
+/// The log lists the fields of an edit only up to this many.
+const LISTED_FIELDS: usize = 16;
 /// As many as the preview of a removal lists.
 const MAX_EDITS_OF_OPERATION: usize = 1_000;
 
@@ -251,12 +253,13 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
         let what = match change.action {
             Action::Create => "created".to_owned(),
             Action::Delete => "deleted".to_owned(),
-            Action::Update => name_fields(change),
+            Action::Update => join_names(&Vec::from_iter(list_fields(change))),
         };
         edits.first.push(Edit {
             scope: change.names.describe(),
             routes: routes_of(change),
             what,
+            fields: list_updated_fields(change),
         });
     }
     by_plugin
@@ -270,15 +273,26 @@ pub(super) fn routes_of(Change { names, .. }: &Change) -> RouteScope {
     }
 }
 
-/// Names only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
-fn name_fields(change: &Change) -> String {
-    let names: BTreeSet<_> = change
+/// See [`Edit::fields`].
+fn list_updated_fields(change: &Change) -> BTreeSet<String> {
+    let fields = list_fields(change);
+    if !matches!(change.action, Action::Update)
+        || fields.contains("enabled")
+        || fields.len() > LISTED_FIELDS
+    {
+        return BTreeSet::new();
+    }
+    fields.into_iter().map(str::to_owned).collect()
+}
+
+/// Lists only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
+fn list_fields(change: &Change) -> BTreeSet<&str> {
+    change
         .fields
         .iter()
         .map(|field| field.path.strip_prefix("config.").unwrap_or(&field.path))
         .filter_map(|path| path.split('.').next())
-        .collect();
-    join_names(&Vec::from_iter(names))
+        .collect()
 }
 
 fn edit_view(edit: &revert::Edit<'_>) -> v1::ConfigChange {

@@ -1,15 +1,15 @@
 //! Chooses the fix for a problem, once for all nodes of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::changes;
 use kctl_core::state::changes::effects::{self, Part};
 use kctl_core::state::operation::{Operation, OperationKind, Phase};
-use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
+use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
-use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
-use kctl_shared::spec::Purpose;
+use kctl_shared::spec::{Failure, Purpose};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::incident::{Incident, Problem};
@@ -34,7 +34,18 @@ impl From<SuggestedCommand> for Fix {
 
 /// The fixes that the views of several nodes share. Choosing one reads the reports of a whole group.
 #[derive(Debug, Default)]
-pub struct Fixes(BTreeMap<(GroupName, Problem), Option<Fix>>);
+pub struct Fixes {
+    by_problem: BTreeMap<(GroupName, Problem), Option<Fix>>,
+    on_routes: BTreeMap<GroupName, Vec<RouteProblem>>,
+}
+
+/// Harm on the routes of a recent change.
+#[derive(Debug)]
+pub(super) struct RouteProblem {
+    pub failure: Failure,
+    pub nodes: BTreeSet<NodeId>,
+    pub fix: Option<Fix>,
+}
 
 impl Fixes {
     pub(super) fn find(
@@ -43,16 +54,43 @@ impl Fixes {
         group: &GroupName,
         problem: Problem,
     ) -> Option<Fix> {
-        self.0
+        self.by_problem
             .entry((group.clone(), problem))
-            .or_insert_with_key(|(_, problem)| choose(sources, group, problem))
+            .or_insert_with_key(|(_, problem)| {
+                choose(sources, group, &sources.find_incident(group, problem)?)
+            })
             .clone()
+    }
+
+    pub(super) fn list_on_routes(
+        &mut self,
+        sources: ViewSources<'_>,
+        group: &GroupName,
+    ) -> &[RouteProblem] {
+        self.on_routes
+            .entry(group.clone())
+            .or_insert_with(|| find_route_problems(sources, group))
     }
 }
 
-fn choose<'a>(sources: ViewSources<'a>, group: &'a GroupName, problem: &Problem) -> Option<Fix> {
+fn find_route_problems<'a>(sources: ViewSources<'a>, group: &'a GroupName) -> Vec<RouteProblem> {
+    routes::find_in_group(sources.state, sources.fleet, group, sources.now)
+        .into_iter()
+        // The view of the group has the lock-outs by revisions.
+        .filter(|harm| harm.denying_revision().is_none())
+        .map(|harm| {
+            let incident = sources.find_incident_on_routes(group, &harm);
+            RouteProblem {
+                fix: incident.and_then(|incident| choose(sources, group, &incident)),
+                failure: Failure::new(harm.turn.harm.code(), harm.turn.figures),
+                nodes: harm.nodes.into_iter().cloned().collect(),
+            }
+        })
+        .collect()
+}
+
+fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) -> Option<Fix> {
     let state = sources.state;
-    let incident = sources.find_incident(group, problem)?;
     let groups: Vec<_> = list_configuring_groups(state, sources.fleet, incident.node)
         .into_iter()
         .map(|(name, group)| (name, group, changes::list(state, name)))
@@ -61,13 +99,15 @@ fn choose<'a>(sources: ViewSources<'a>, group: &'a GroupName, problem: &Problem)
         .iter()
         .map(|(name, group, changes)| GroupChanges {
             state,
+            fleet: sources.fleet,
+            now: sources.now,
             name,
             group,
             changes,
             effects: effects::list(state, group, changes),
         })
         .collect();
-    choose_from(&histories, group, &incident)
+    choose_from(&histories, group, incident)
 }
 
 fn choose_from(

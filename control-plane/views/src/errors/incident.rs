@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later;
+use kctl_rollout::traffic::later::routes::RouteHarm;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::ongoing::{self, Series};
 use kctl_shared::codes::Code;
@@ -39,6 +41,15 @@ pub(super) struct Incident<'a> {
     pub is_recurring: bool,
     /// How long workers need to get a configuration.
     pub config_delay_ms: u64,
+    pub clue: RouteClue<'a>,
+}
+
+/// What the traffic of routes says about changes, by the keys of their watches.
+pub(super) enum RouteClue<'a> {
+    None,
+    Blames(String),
+    /// The harm is on other routes than theirs.
+    Spares(&'a BTreeSet<String>),
 }
 
 impl<'a> ViewSources<'a> {
@@ -60,6 +71,29 @@ impl<'a> ViewSources<'a> {
             },
         };
         self.merge_errors(errors, plugin)
+    }
+
+    pub(super) fn find_incident_on_routes(
+        &self,
+        group: &'a GroupName,
+        harm: &RouteHarm<'a>,
+    ) -> Option<Incident<'a>> {
+        // Uncaught errors name their plugin, which says more than a route.
+        let of_nodes = self.find_incident(group, &Problem::Harm(harm.turn.harm.code()));
+        if let Some(incident) = of_nodes.filter(|incident| incident.plugin.is_some()) {
+            return Some(incident);
+        }
+        let node = *harm.nodes.first()?;
+        Some(Incident {
+            node,
+            plugin: None,
+            releases: BTreeSet::new(),
+            began_at: *harm.turn.began.end(),
+            latest_at: harm.turn.latest_at,
+            is_recurring: false,
+            config_delay_ms: NodeTraffic::of(self.fleet, node)?.report.config_delay_ms,
+            clue: RouteClue::Blames(part_key(harm.group, harm.part)),
+        })
     }
 
     /// The plugin whose errors account for a rise of 5xx.
@@ -104,6 +138,7 @@ impl<'a> ViewSources<'a> {
             latest_at: errors.iter().map(|series| series.latest_at).max()?,
             is_recurring: gap.is_some_and(|(end, (start, _))| start.since(end) < RECURRENCE_MS),
             config_delay_ms: first.config_delay_ms,
+            clue: RouteClue::None,
         })
     }
 
@@ -123,6 +158,11 @@ impl<'a> ViewSources<'a> {
             latest_at: traffic.history.until,
             is_recurring: false,
             config_delay_ms: traffic.report.config_delay_ms,
+            clue: match later::routes::find_report(self.fleet, node) {
+                // Crashes and blocked workers spread to other routes.
+                Some(report) if *code == Code::ERRORS_ROSE => RouteClue::Spares(&report.spared),
+                _ => RouteClue::None,
+            },
         })
     }
 }

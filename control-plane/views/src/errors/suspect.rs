@@ -11,16 +11,18 @@ use std::cmp::Reverse;
 
 use kctl_core::state::changes::effects::{Effect, Part};
 use kctl_core::state::changes::{Change, progress};
-use kctl_core::state::configs::{ConfigRevision, PluginEdits, is_outdated, is_suspended};
+use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::Phase;
+use kctl_rollout::fleet::Fleet;
+use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
 use kctl_rollout::traffic::ongoing::find_served_at;
 use kctl_shared::name::GroupName;
 use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
 
-use super::incident::Incident;
+use super::incident::{Incident, RouteClue};
 
 /// A quiet route may need this long to show what a change did.
 const JUST_BEFORE_MS: u64 = 60_000;
@@ -28,6 +30,8 @@ const JUST_BEFORE_MS: u64 = 60_000;
 /// The kept changes of one group.
 pub(super) struct GroupChanges<'a> {
     pub state: &'a ClusterState,
+    pub fleet: &'a Fleet,
+    pub now: Timestamp,
     pub name: &'a GroupName,
     pub group: &'a Group,
     pub changes: &'a [Change],
@@ -52,6 +56,15 @@ pub(super) fn find<'a>(
         let effects = history.effects.iter().copied();
         suspects.extend(effects.map(|effect| Suspect { history, effect }));
     }
+    match &incident.clue {
+        RouteClue::Blames(key) => {
+            return suspects
+                .into_iter()
+                .find(|suspect| suspect.key() == *key && suspect.effect.undone_by.is_none());
+        }
+        RouteClue::Spares(keys) => suspects.retain(|suspect| !keys.contains(&suspect.key())),
+        RouteClue::None => {}
+    }
     suspects.retain(|suspect| suspect.reaches(group) && suspect.may_have_caused(incident));
     suspects.sort_by_key(|suspect| Reverse(suspect.effect.part.began_at()));
 
@@ -70,13 +83,6 @@ pub(super) fn find<'a>(
 }
 
 impl<'a> GroupChanges<'a> {
-    /// Whether the effect is an undo that has taken another change back.
-    pub fn cancels_another(&self, undo: &Effect<'_>) -> bool {
-        self.effects.iter().any(|effect| {
-            effect.plugin == undo.plugin && effect.undone_by == Some(undo.change.number)
-        })
-    }
-
     /// A change during which the incident began, and which kctl is rolling back.
     pub fn find_rollback(&self, incident: &Incident<'_>) -> Option<&'a Change> {
         self.changes.iter().rfind(|change| {
@@ -121,6 +127,10 @@ impl<'a> Suspect<'a> {
         find_arrival(self.effect.part, incident).map_or(0, |at| incident.began_at.since(at))
     }
 
+    fn key(&self) -> String {
+        part_key(self.history.name, self.effect.part)
+    }
+
     /// Data planes get the configurations of their control plane's group, but not its releases.
     fn reaches(&self, group: &GroupName) -> bool {
         self.history.name == group || matches!(self.effect.part, Part::Configs(_))
@@ -146,7 +156,7 @@ impl<'a> Suspect<'a> {
         let has_changed_plugin = incident
             .plugin
             .is_none_or(|plugin| plugin == self.effect.plugin && self.is_plugin_certain());
-        has_changed_plugin && !self.history.cancels_another(&self.effect)
+        has_changed_plugin && !self.effect.cancels_any(&self.history.effects)
     }
 
     /// A revision from below feature level 6 does not say which of its plugins it has changed.
@@ -193,18 +203,11 @@ fn find_arrival(part: Part<'_>, incident: &Incident<'_>) -> Option<Timestamp> {
     }
 }
 
-pub(super) fn find_edits<'a>(
-    revision: &'a ConfigRevision,
-    plugin: &str,
-) -> Option<&'a PluginEdits> {
-    revision.edits.as_ref()?.by_plugin.get(plugin)
-}
-
 /// The routes on which `revisions` have configured the plugin; all routes if they do not say.
 fn list_routes(revisions: &[ConfigRevision], plugin: &str) -> Vec<RouteScope> {
     let edits: Vec<_> = revisions
         .iter()
-        .filter_map(|revision| find_edits(revision, plugin))
+        .filter_map(|revision| revision.edits_of(plugin))
         .collect();
     if edits.is_empty() || edits.iter().any(|edits| edits.more > 0) {
         return vec![RouteScope::default()];

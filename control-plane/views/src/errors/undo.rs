@@ -1,31 +1,34 @@
 //! Words the command that takes a suspect change back, and avoids those that would be refused.
 //!
 //! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
-//! history. The state has no values, so any later edit of the same configuration counts as a
-//! conflict.
+//! history.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use kctl_core::state::changes::Change;
 use kctl_core::state::changes::effects::{
-    Effect, Part, has_ended_harm, history_of, was_rescued_from,
+    Effect, Part, has_ended_harm, history_of, list_lasting, was_rescued_from,
 };
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::ensure_not_pinned;
 use kctl_core::state::history::{Revision, find_undo_target};
+use kctl_core::state::migrations::{AppliedMigration, Progress};
 use kctl_core::state::model::Plugin;
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_core::state::target::Target;
+use kctl_rollout::migrations::is_teardown_waiting;
 use kctl_shared::level::Level;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
+use kctl_shared::version;
 
 use super::fix::Fix;
 use super::incident::Incident;
-use super::suspect::{GroupChanges, find_edits};
+use super::suspect::GroupChanges;
 
-impl<'a> GroupChanges<'a> {
+impl GroupChanges<'_> {
     pub(super) fn suggest_undo(&self, suspect: &Effect<'_>, incident: &Incident<'_>) -> Fix {
         let parts: Vec<_> = self
             .effects
@@ -123,46 +126,26 @@ impl<'a> GroupChanges<'a> {
     }
 
     fn can_undo(&self, effect: &Effect<'_>) -> bool {
-        let later = self.list_later_parts(effect);
         match effect.part {
             _ if effect.has_ended_harm(self.state, self.group) => false,
-            Part::Release(operation) => self.can_undo_operation(operation, &later),
+            Part::Release(operation) if !operation.phase.has_ended() => true,
+            _ if effect.may_conflict(&list_lasting(&self.effects)) => false,
+            Part::Release(operation) => self.can_undo_operation(operation),
             Part::Configs(revision) => {
-                let has_former =
-                    revision.number == 1 || self.group.configs.revision_before(revision).is_some();
-                has_former
-                    && !later
-                        .iter()
-                        .any(|part| may_conflict(revision, *part, effect.plugin))
+                revision.number == 1 || self.group.configs.revision_before(revision).is_some()
             }
         }
     }
 
-    /// What later changes did to the same plugin, as far as it is in effect.
-    fn list_later_parts(&self, effect: &Effect<'_>) -> Vec<Part<'a>> {
-        self.effects
-            .iter()
-            .take_while(|later| later.part.began_at() > effect.part.began_at())
-            .filter(|later| {
-                later.plugin == effect.plugin && later.change.number != effect.change.number
-            })
-            .filter(|later| later.undone_by.is_none() && !self.cancels_another(later))
-            .map(|later| later.part)
-            .collect()
-    }
-
-    fn can_undo_operation(&self, operation: &Operation, later: &[Part<'_>]) -> bool {
-        if !operation.phase.has_ended() {
-            return true;
-        }
+    fn can_undo_operation(&self, operation: &Operation) -> bool {
         let plugin = &operation.plugin;
         let installed = self.group.plugins.get(plugin).and_then(Plugin::installed);
         let left = (operation.kind != OperationKind::Remove).then(|| operation.subject_release());
-        if installed != left || later.iter().any(|part| matches!(part, Part::Release(_))) {
+        if installed != left {
             return false;
         }
         if operation.former_release().is_none() {
-            return !operation.adopt && later.is_empty();
+            return !operation.adopt;
         }
         history_of(self.group, plugin)
             .windows(2)
@@ -173,6 +156,33 @@ impl<'a> GroupChanges<'a> {
         self.state.releases.contains_key(&revision.release)
             && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
             && !was_rescued_from(self.state, self.group, plugin, revision.release)
+            && !self.lacks_finished_teardown(plugin, revision)
+    }
+
+    /// Whether a teardown has run that the revision's release lacks, as far as the state tells.
+    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &Revision) -> bool {
+        let operation = self.state.operations.get(&revision.operation);
+        let plan = operation.and_then(|operation| operation.migrations.as_ref());
+        let applied = self.group.migrations.get(plugin).into_iter().flatten();
+        applied
+            .filter(|applied| self.is_torn_down(applied))
+            .any(|applied| match plan {
+                Some(plan) => plan.find_in_release(applied.name()).is_none(),
+                None => {
+                    version::compare(&revision.version, &applied.version) == Some(Ordering::Less)
+                }
+            })
+    }
+
+    fn is_torn_down(&self, applied: &AppliedMigration) -> bool {
+        match &applied.progress {
+            _ if !applied.migration.has_teardown => false,
+            Progress::Finished => true,
+            Progress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
+                !is_teardown_waiting(self.state, self.fleet, install, self.now)
+            }),
+            Progress::Uncertain | Progress::Pending | Progress::Abandoned => false,
+        }
     }
 
     fn format_undo(&self, change: &Change, plugins: Vec<String>) -> Fix {
@@ -226,16 +236,5 @@ impl<'a> GroupChanges<'a> {
             .all(|later| configs.list_edited_plugins(later).is_subset(&plugins));
         let former = configs.revision_before(revision)?;
         spares_other_plugins.then(|| command.arg("--to").arg(former.number))
-    }
-}
-
-/// Whether `revision` and `later` may have edited the same configuration of the plugin.
-fn may_conflict(revision: &ConfigRevision, later: Part<'_>, plugin: &str) -> bool {
-    let Part::Configs(later) = later else {
-        return false;
-    };
-    match (find_edits(revision, plugin), find_edits(later, plugin)) {
-        (Some(own), Some(later)) => own.may_overlap(later),
-        _ => true,
     }
 }

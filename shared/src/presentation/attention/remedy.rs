@@ -171,6 +171,8 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
                 | Code::WORKERS_CRASH
                 | Code::MEMORY_GROWS
                 | Code::ERRORS_ROSE
+                | Code::REJECTIONS_ROSE
+                | Code::DENIALS_VANISHED
                 | Code::REQUESTS_SLOW
                 | Code::START_ENVIRONMENT_HIDDEN
                 | Code::MIGRATIONS_UNFINISHED

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::GroupName;
 
-use super::{ConfigRevision, Denials, Edit, PluginEdits, is_outdated, is_suspended};
+use super::{ConfigRevision, Denials, Edit, is_outdated, is_suspended};
 use crate::state::changes::effects::{self, Effect, Part};
 use crate::state::command::{Event, Rejection};
 use crate::state::model::{ClusterState, Group};
@@ -21,33 +21,42 @@ pub struct OpenDenials<'a> {
     pub figures: &'a str,
     /// The suspects that are in effect, by plugin.
     pub suspects: BTreeMap<&'a str, Vec<&'a Edit>>,
-    /// Other suspects are no longer in effect, which may have ended the denials.
+    /// Later changes have edited its configurations, which may have ended the denials.
     pub may_have_ended: bool,
     /// An undo of the change's other plugins could conflict with a later change.
     pub others_may_conflict: bool,
 }
 
-/// Lists the open denials of a group, newest first.
-pub fn list_open<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<OpenDenials<'a>> {
+/// Lists the open denials of a group, newest first. `present` has the denials that traffic shows
+/// now, by revision.
+pub fn list_open<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    present: &'a BTreeMap<u32, Denials>,
+) -> Vec<OpenDenials<'a>> {
     let denying: Vec<_> = group
         .configs
         .revisions
         .iter()
         .rev()
         .filter(|revision| revision.checks_denials())
-        .filter_map(|revision| Some((revision, revision.outcome()?.denials.as_ref()?)))
+        .filter_map(|revision| {
+            let recorded = revision
+                .outcome()
+                .and_then(|outcome| outcome.denials.as_ref());
+            Some((revision, recorded.or(present.get(&revision.number))?))
+        })
         .collect();
     // Every status asks, so the usual case must not walk the history.
     if denying.is_empty() {
         return Vec::new();
     }
-    let mut lasting = effects::list(state, group, &group.changes);
-    // An undo only cancels another change.
-    lasting.retain(|effect| effect.undone_by.is_none() && !effect.is_undo());
+    let lasting = effects::list_lasting(&effects::list(state, group, &group.changes));
     let history = History {
         state,
         group,
         lasting,
+        present,
     };
     denying
         .into_iter()
@@ -60,6 +69,7 @@ struct History<'a> {
     group: &'a Group,
     /// The effects that no undo has taken back, newest first.
     lasting: Vec<Effect<'a>>,
+    present: &'a BTreeMap<u32, Denials>,
 }
 
 impl<'a> History<'a> {
@@ -69,16 +79,20 @@ impl<'a> History<'a> {
         denials: &'a Denials,
     ) -> Option<OpenDenials<'a>> {
         let mut suspects = BTreeMap::<&str, Vec<&Edit>>::new();
-        let mut may_have_ended = false;
+        let mut is_edited = false;
+        let is_present = self.present.contains_key(&revision.number);
         for (plugin, edits) in &revision.edits.as_ref()?.by_plugin {
             for edit in &edits.first {
                 if denials.unrelated_scopes.contains(&edit.scope) {
                     continue;
                 }
-                if self.is_in_effect(revision, plugin, edit) {
+                let Some(later_edits) = self.list_later_edits(revision, plugin, edit) else {
+                    is_edited = true;
+                    continue;
+                };
+                is_edited |= !later_edits.is_empty();
+                if is_present || !later_edits.iter().any(|later| later.may_replace(edit)) {
                     suspects.entry(plugin.as_str()).or_default().push(edit);
-                } else {
-                    may_have_ended = true;
                 }
             }
         }
@@ -87,58 +101,44 @@ impl<'a> History<'a> {
         }
 
         let change = self.group.change_of_revision(revision.number)?.number;
-        let others_may_conflict = self.lasting.iter().enumerate().any(|(index, own)| {
+        let others_may_conflict = self.lasting.iter().any(|own| {
             own.change.number == change
                 && !suspects.contains_key(own.plugin)
-                && self.lasting[..index]
-                    .iter()
-                    .any(|later| may_conflict(own, later))
+                && own.may_conflict(&self.lasting)
         });
         Some(OpenDenials {
             change,
             revision: revision.number,
             figures: &denials.figures,
             suspects,
-            may_have_ended,
+            may_have_ended: is_edited && !is_present,
             others_may_conflict,
         })
     }
 
-    /// Whether `revision` is the last to have edited this configuration, and its plugin has stayed.
-    fn is_in_effect(&self, revision: &ConfigRevision, plugin: &str, edit: &Edit) -> bool {
+    /// The lasting edits of the same configuration since `revision`. `None` if its `edit` was undone,
+    /// or went with its plugin.
+    fn list_later_edits(
+        &self,
+        revision: &ConfigRevision,
+        plugin: &str,
+        edit: &Edit,
+    ) -> Option<Vec<&'a Edit>> {
         if is_suspended(self.state, self.group, plugin)
             || is_outdated(self.group, plugin, revision.at)
         {
-            return false;
+            return None;
         }
-        self.lasting
-            .iter()
-            .find(|effect| effect.plugin == plugin && edits_scope(effect, &edit.scope))
-            .is_some_and(
-                |last| matches!(last.part, Part::Configs(own) if own.number == revision.number),
-            )
-    }
-}
-
-fn find_edits<'a>(effect: &Effect<'a>) -> Option<&'a PluginEdits> {
-    match effect.part {
-        Part::Configs(revision) => revision.edits.as_ref()?.by_plugin.get(effect.plugin),
-        Part::Release(_) => None,
-    }
-}
-
-/// A plugin has one configuration for each scope.
-fn edits_scope(effect: &Effect<'_>, scope: &str) -> bool {
-    find_edits(effect).is_some_and(|edits| edits.first.iter().any(|edit| edit.scope == scope))
-}
-
-fn may_conflict(own: &Effect<'_>, later: &Effect<'_>) -> bool {
-    if later.plugin != own.plugin || later.change.number == own.change.number {
-        return false;
-    }
-    match (find_edits(own), find_edits(later)) {
-        (Some(edits), Some(later_edits)) => edits.may_overlap(later_edits),
-        _ => true,
+        let mut later_edits = Vec::new();
+        for effect in self.lasting.iter().filter(|effect| effect.plugin == plugin) {
+            if effect.part.is(Part::Configs(revision)) {
+                return Some(later_edits);
+            }
+            let edits = effect.edits().into_iter().flat_map(|edits| &edits.first);
+            // A plugin has one configuration for each scope.
+            later_edits.extend(edits.filter(|later| later.scope == edit.scope));
+        }
+        None
     }
 }
 

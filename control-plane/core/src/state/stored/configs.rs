@@ -118,6 +118,19 @@ pub struct Edit {
     pub routes: RouteScope,
     /// "created", "deleted", or the names of the updated fields.
     pub what: String,
+    /// The updated fields. Empty if the edit is about the whole configuration: it creates, deletes,
+    /// enables or disables it, or updates too many fields to list.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fields: BTreeSet<String>,
+}
+
+impl Edit {
+    /// Whether it may overwrite what an `earlier` edit of the same configuration has set.
+    pub fn may_replace(&self, earlier: &Self) -> bool {
+        self.fields.is_empty()
+            || earlier.fields.is_empty()
+            || !self.fields.is_disjoint(&earlier.fields)
+    }
 }
 
 impl PluginEdits {
@@ -154,7 +167,7 @@ pub struct RevisionWatch {
     pub written_at: Option<Timestamp>,
     pub outcome: Option<WatchOutcome>,
     /// The old and new scopes of the configurations that the revision creates, changes or deletes.
-    /// From feature level 5. Empty once the watch has an outcome.
+    /// From feature level 5. Below level 6, it is empty once the watch has an outcome.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
     /// The same scopes by [`Edit::scope`], if agents also report each on its own. That tells which
@@ -196,6 +209,10 @@ pub struct Denials {
 impl ConfigRevision {
     pub fn is_undo(&self) -> bool {
         self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    pub fn edits_of(&self, plugin: &str) -> Option<&PluginEdits> {
+        self.edits.as_ref()?.by_plugin.get(plugin)
     }
 
     /// The harm for which the leader undoes the revision, or has undone it.

@@ -42,6 +42,7 @@ impl World {
         let newest = self.stored_group().configs.newest();
         let number = newest.map_or(0, |newest| newest.number) + 1;
         let edit = Edit {
+            fields: Default::default(),
             routes: Default::default(),
             scope: "global".into(),
             what: "origins".into(),

@@ -1,5 +1,8 @@
 //! Tests when a revision that denies requests becomes a problem, and for how long.
 
+#[path = "denials/later.rs"]
+mod later;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::plan_undo;
@@ -10,7 +13,7 @@ use kctl_core::state::configs::{
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_rollout::lease::LEASE_MS;
-use kctl_rollout::route_watches::list_changes;
+use kctl_rollout::route_watches::{list_changes, recent};
 use kctl_rollout::waiting::WaitingReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -18,7 +21,7 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_shared::routes::{
     ROUTE_WATCH_MS, RouteCounts, RouteKey, RouteLabel, RouteLedger, RouteReport, RouteScope,
-    RouteSet,
+    RouteSet, WatchedSets,
 };
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::TrafficReport;
@@ -66,6 +69,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
             routes: Default::default(),
             scope,
             what: "created".into(),
+            fields: BTreeSet::new(),
         });
     }
     ConfigRevision {
@@ -164,6 +168,14 @@ impl Gateway {
                 .watches
                 .insert(change.key, self.ledger.report(&set, now));
         }
+        let later: Vec<_> =
+            recent::list_watches(&self.cluster.state, &self.cluster.fleet, &node(0), now)
+                .into_iter()
+                .map(|change| (select_routes(&change.build_selector().scopes), change.key))
+                .collect();
+        let sets: WatchedSets<'_> = later.iter().map(|(set, key)| (key.as_str(), set)).collect();
+        self.ledger.follow_later(&sets);
+        routes.later = (!sets.is_empty()).then(|| self.ledger.report_later(&sets));
         self.traffic.routes = Some(routes);
 
         self.cluster.report(1, None);
@@ -210,11 +222,15 @@ impl Gateway {
     }
 
     fn list_fixes(&self) -> Vec<String> {
+        self.list_fixes_for(&Code::CONFIG_DENIES)
+    }
+
+    fn list_fixes_for(&self, code: &Code) -> Vec<String> {
         let status = self.sources().status(v1::ClusterView::default());
         status
             .attention
             .into_iter()
-            .filter(|item| item.code == Code::CONFIG_DENIES)
+            .filter(|item| item.code == *code)
             .map(|item| item.fix)
             .collect()
     }
